@@ -115,10 +115,12 @@ def plot(results: dict[float, list[Call]], seconds: float, path: Path) -> None:
     latencies.set(title='Their median latency in seconds', ylim=(-0.1, TIMEOUT))
     for axes in rates, latencies:
         axes.axvspan(0, seconds, color='0.94')
+        axes.tick_params(bottom=False, left=False)
+        axes.grid(color='0.85')
         axes.set_xlabel('seconds; the rush is shaded')
     figure.legend(loc='outside lower center', ncols=len(results), frameon=False)
     with rc_context({'svg.fonttype': 'none'}):
-        figure.savefig(path)
+        figure.savefig(path, metadata={'Title': 'Throughput and latency under overload'})
 
 
 def main(arguments: list[str]) -> int:

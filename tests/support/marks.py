@@ -20,7 +20,12 @@ needs_virtual_time = pytest.mark.needs_virtual_time
 """The test compares exact times. So it cannot run in real time, as with `tests.on_uvloop`."""
 
 
-def seeds(*, quick: int, total: int) -> list[Any]:
-    """Return the seeds of a random test. Those from `quick` on run only with --more."""
-    slow = [pytest.param(seed, marks=pytest.mark.more) for seed in range(quick, total)]
-    return [*range(quick), *slow]
+def seeds(*, quick: int, total: int, more: int | None = None) -> list[Any]:
+    """Return the seeds of a random test. Those from `quick` on run only with --more.
+
+    Those from `more` on run only with --long.
+    """
+    more = total if more is None else more
+    slow = [pytest.param(seed, marks=pytest.mark.more) for seed in range(quick, more)]
+    long = [pytest.param(seed, marks=pytest.mark.long) for seed in range(more, total)]
+    return [*range(quick), *slow, *long]

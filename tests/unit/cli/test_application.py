@@ -15,6 +15,7 @@ from tests.unit.collections.test_parts import Mail, Shared, take_one
 pytestmark = pytest.mark.asyncio
 
 
+@pytest.mark.more
 async def test_status_shows_parts_locks_leases_timers_and_waiters(capsys: Output) -> None:
     url = free_url()
     cluster = Cluster(url, peers=[url], state=Shared(), data=None)
@@ -43,7 +44,8 @@ async def test_describe_lists_the_methods_of_an_object_with_signatures(capsys: O
         assert await consensual('describe', '--node', url) == 0
     text = capsys.readouterr().out
     assert (
-        'conditional command mails.put(item: Mail, priority: int = 0, delay: float = 0.0) -> int\n'
+        'conditional command mails.put(item: Mail, priority: int = 0, delay: float = 0.0, '
+        'key: str | None = None, keep: float = 0.0) -> int\n'
         '    Add a job, and return its id.'
     ) in text
     assert 'query sent.get() -> int\n' in text

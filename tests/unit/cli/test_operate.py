@@ -345,6 +345,7 @@ async def test_invalid_number_of_seconds_is_rejected(seconds: str, capsys: Outpu
         assert f'{seconds!r} is not a number of seconds above 0 and up to 3600\n' in errors
 
 
+@pytest.mark.more
 async def test_token_is_read_from_a_file_or_the_environment(
     tmp_path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -51,6 +51,7 @@ async def until_limit(cluster: Cluster, limit: int) -> None:
     await cluster.until(has_it, 2 * INTERVAL)
 
 
+@pytest.mark.more
 async def test_quota_follows_the_smallest_voter_even_while_that_is_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

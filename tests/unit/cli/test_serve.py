@@ -37,6 +37,7 @@ def _frequent_reminders(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
+@pytest.mark.more
 async def test_only_the_leader_verifies_regularly(caplog: pytest.LogCaptureFixture) -> None:
     """It goes on after a failed attempt."""
     async with Cluster('ab') as cluster:
@@ -52,6 +53,7 @@ async def test_only_the_leader_verifies_regularly(caplog: pytest.LogCaptureFixtu
 
 
 @pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
+@pytest.mark.more
 async def test_detached_node_logs_reminders_until_it_joins_a_cluster(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -213,6 +213,7 @@ async def test_other_node_can_be_reset_and_attached(tmp_path: Path) -> None:
         assert cluster.ledgers['b'].entries == ['of c']
 
 
+@pytest.mark.more
 async def test_restored_backup_does_not_vote_until_it_is_reset(tmp_path: Path) -> None:
     """The backup lacks entries and votes that the other nodes rely on (design §4, Lost data)."""
     paths = {name: tmp_path / f'{name}.db' for name in 'abc'}

@@ -25,6 +25,7 @@ def full_barrier() -> Barrier:
     return barrier
 
 
+@pytest.mark.more
 def test_restarted_caller_waits_for_another_one_and_not_for_its_dead_self() -> None:
     passed: list[int] = []
 
@@ -71,6 +72,7 @@ def test_old_caller_counts_as_confirmed_and_a_surplus_one_stays_for_the_next_rou
 
 @pytest.mark.parametrize('protocol', [3, 4])
 @in_virtual_time
+@pytest.mark.more
 async def test_crowd_passes_in_full_rounds_without_a_delay(protocol: int, monkeypatch) -> None:
     use_protocol(monkeypatch, protocol)
     async with three_nodes(lambda: Barrier(3)) as nodes:

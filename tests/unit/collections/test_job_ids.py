@@ -10,6 +10,7 @@ from tests.unit.objects.clusters import PEERS, one_node, use_protocol
 pytestmark = pytest.mark.asyncio
 
 
+@pytest.mark.more
 async def test_ids_after_a_restore_are_greater_than_the_lost_ones(tmp_path):
     backup = tmp_path / 'backup.db'
     async with one_node(Queue[str]()) as old:

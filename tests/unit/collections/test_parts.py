@@ -65,6 +65,7 @@ async def hold_for_ever(block, entered: list) -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_jobs_are_delivered_by_priority_and_then_in_order() -> None:
     async with three_nodes(Queue[Mail]) as (a, b, _):
         for name, priority in ('a', 0), ('b', 1), ('c', -1), ('d', 0):
@@ -76,6 +77,7 @@ async def test_jobs_are_delivered_by_priority_and_then_in_order() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_delayed_job_is_not_delivered_early() -> None:
     async with one_node(Queue[int]()) as cluster:
         clock = asyncio.get_running_loop().time
@@ -86,6 +88,7 @@ async def test_delayed_job_is_not_delivered_early() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_job_comes_back_if_the_body_raises_or_is_cancelled() -> None:
     async with one_node(Queue[int](retry_delay=30)) as cluster:
         queue, clock = cluster.state, asyncio.get_running_loop().time
@@ -114,6 +117,7 @@ async def test_job_that_fails_too_often_is_kept_among_the_failed_ones() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_put_waits_while_the_queue_is_full() -> None:
     async with one_node(Queue[int](max_size=1)) as cluster:
         await cluster.state.put(1)
@@ -127,6 +131,7 @@ async def test_put_waits_while_the_queue_is_full() -> None:
         assert await take_one(cluster.state) == 2
 
 
+@pytest.mark.more
 def test_job_of_a_crashed_worker_goes_to_another() -> None:
     with Simulation(Queue[Mail], seed=1) as simulation:
         a, b, _ = simulation.start_cluster(3)
@@ -140,6 +145,7 @@ def test_job_of_a_crashed_worker_goes_to_another() -> None:
         assert [taking.result()] == entered == [Mail('ann')]
 
 
+@pytest.mark.more
 def test_outage_cancels_a_working_body_but_not_a_waiting_worker() -> None:
     with Simulation(Queue[int], seed=1) as simulation:
         a, *_ = simulation.start_cluster(3)
@@ -173,6 +179,7 @@ def test_blocking_worker_has_the_same_block() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_semaphore_has_at_most_its_limit_of_holders() -> None:
     async with three_nodes(lambda: Semaphore(3)) as nodes:
         used, peaks = 0, []
@@ -193,6 +200,7 @@ async def test_semaphore_has_at_most_its_limit_of_holders() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_barrier_opens_for_enough_callers_and_forgets_a_cancelled_one() -> None:
     async with three_nodes(lambda: Barrier(3)) as nodes:
         with pytest.raises(TimeoutError):
@@ -231,6 +239,7 @@ async def test_oldest_member_leads_and_a_name_has_one_member() -> None:
         await asyncio.wait(tasks)
 
 
+@pytest.mark.more
 def test_member_that_joins_takes_only_its_share_of_the_keys() -> None:
     group, keys = Group[int](), [*map(str, range(1000))]
     assert direct(group.owner)('a') is None
@@ -283,6 +292,7 @@ async def use_all(state: Shared) -> list:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_containers_do_what_those_of_python_do(caplog: pytest.LogCaptureFixture) -> None:
     ann, bob = Mail('ann'), Mail('bob')
     async with three_nodes(Shared) as (a, b, _):
@@ -338,6 +348,7 @@ async def test_direct_call_checks_the_types_of_a_generic_part() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_worker_goes_on_with_a_replaced_queue_and_old_timers_release_nothing() -> None:
     async with one_node(Office()) as cluster:
         await cluster.state.mails.put(Mail('old'), delay=10)

@@ -370,6 +370,7 @@ async def fuzz(server: GrpcServer, seed: int) -> set[str | None]:
         *(pytest.param(first, marks=pytest.mark.long) for first in range(500, 5000, 25)),
     ],
 )
+@pytest.mark.more
 async def test_any_frames_raise_nothing_and_leave_nothing(
     first: int, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

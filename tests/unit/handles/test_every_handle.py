@@ -133,6 +133,7 @@ async def test_methods_check_their_arguments_and_convert_their_results(it: Calls
 
 
 @on_every_handle
+@pytest.mark.more
 async def test_condition_raises_or_times_out_or_lets_its_command_pass(it: Calls) -> None:
     with pytest.raises(it.key_error):
         await it.result(it.bank.withdraw('ann', 1))
@@ -143,6 +144,7 @@ async def test_condition_raises_or_times_out_or_lets_its_command_pass(it: Calls)
 
 
 @on_every_handle
+@pytest.mark.more
 async def test_watch_passes_all_arguments_and_goes_on_after_an_error(it: Calls) -> None:
     assert await it.next(it.handle.watch(it.bank.echo, prefix='a', since=None)) == ('a', None)
     balances = it.handle.watch(it.bank.balance, 'ann')
@@ -154,6 +156,7 @@ async def test_watch_passes_all_arguments_and_goes_on_after_an_error(it: Calls) 
 
 
 @on_every_handle
+@pytest.mark.more
 async def test_bulk_call_has_an_outcome_for_each_command(it: Calls) -> None:
     deposit, withdraw = prepare(it.bank.deposit), prepare(it.bank.withdraw)
     outcomes = it.handle.execute_many([deposit('ann', 2), withdraw('ann', 3), withdraw('ann', 2)])
@@ -170,6 +173,7 @@ async def test_lease_ends_with_its_block(it: Calls) -> None:
 
 
 @on_every_handle
+@pytest.mark.more
 async def test_lock_has_one_holder_and_a_job_gets_the_next_token(it: Calls) -> None:
     async def get_token(token: int) -> int:
         return token
@@ -182,6 +186,7 @@ async def test_lock_has_one_holder_and_a_job_gets_the_next_token(it: Calls) -> N
 
 
 @on_every_handle
+@pytest.mark.more
 async def test_ready_parts_run_at_the_caller(it: Calls) -> None:
     assert await it.result(it.handle.find_protocol_version()) == RELEASE
     await it.result(it.bank.jobs.put('mail'))
@@ -191,6 +196,7 @@ async def test_ready_parts_run_at_the_caller(it: Calls) -> None:
 
 
 @on_every_handle
+@pytest.mark.more
 async def test_nodes_check_their_cluster_and_clients_call_by_name(it: Calls) -> None:
     handle = it.handle
     await it.result(it.bank.deposit('ann', 3))

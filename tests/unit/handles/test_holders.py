@@ -45,6 +45,7 @@ async def drop_one_cancellation() -> None:
 
 @in_virtual_time
 @pytest.mark.parametrize('kind', BLOCKS)
+@pytest.mark.more
 async def test_body_is_cancelled_within_the_margin_and_then_until_it_ends(
     kind: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -72,6 +73,7 @@ async def test_body_is_cancelled_within_the_margin_and_then_until_it_ends(
     assert asyncio.current_task().cancelling() == 0
 
 
+@pytest.mark.more
 def test_holder_that_is_cut_off_cleans_up_and_fails_before_the_next_one(simulation) -> None:
     events = []
 
@@ -124,6 +126,7 @@ with_each_job = pytest.mark.parametrize(
 
 
 @with_each_job
+@pytest.mark.more
 def test_job_ends_after_a_pause_and_its_node_competes_again(simulation, work) -> None:
     running = []
 

@@ -120,6 +120,7 @@ async def test_cluster_that_has_stopped_has_no_spare_lease() -> None:
         await reuse(cluster, 1)
 
 
+@pytest.mark.more
 def test_only_attempt_with_a_spare_lease_times_out_in_an_outage(simulation) -> None:
     _, node, _ = start(simulation)
 

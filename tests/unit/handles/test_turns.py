@@ -95,6 +95,7 @@ async def use_permit(depot: Depot, seconds: float, turns: Counter[str], name: st
 
 
 @pytest.mark.parametrize('seconds', [0, 0.2])
+@pytest.mark.more
 def test_processes_on_all_nodes_and_a_client_share_a_permit(simulation, seconds) -> None:
     nodes, client, turns = start(simulation), simulation.client(), Counter[str]()
     for node in nodes:
@@ -104,6 +105,7 @@ def test_processes_on_all_nodes_and_a_client_share_a_permit(simulation, seconds)
     assert (len(turns), min(turns.values()) >= 3) == (4, True), turns
 
 
+@pytest.mark.more
 def test_client_that_always_succeeds_lets_a_slower_one_in(simulation) -> None:
     (_, slow, _), fast, turns = start(simulation), simulation.client(), Counter[str]()
     fast.call(use_permit(fast.object(Depot), 0.02, turns, 'fast'))
@@ -113,6 +115,7 @@ def test_client_that_always_succeeds_lets_a_slower_one_in(simulation) -> None:
     simulation.run_until(lambda: turns['slow'] > 1, limit=2)
 
 
+@pytest.mark.more
 def test_follower_that_applies_late_gets_its_turn(simulation) -> None:
     (leader, follower, _), turns = start(simulation), Counter[str]()
     leader.call(use_permit(leader.machine, 0.2, turns, 'leader'))

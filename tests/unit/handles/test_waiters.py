@@ -38,6 +38,7 @@ def begin_outage(simulation: Simulation, nodes: list[Any], kind: str) -> None:
 @pytest.mark.parametrize(
     ('outage', 'limit'), [('no node', 0.6), ('no majority', 1.2), ('dropped packets', 1.6)]
 )
+@pytest.mark.more
 def test_client_keeps_the_timeout_of_a_condition(simulation, outage: str, limit: float) -> None:
     nodes, client = simulation.start_cluster(3), simulation.client()
     put = client.object(Bank).jobs.put
@@ -51,6 +52,7 @@ def test_client_keeps_the_timeout_of_a_condition(simulation, outage: str, limit:
 
 @pytest.mark.parametrize('outage', ['no node', 'no majority', 'dropped packets'])
 @pytest.mark.parametrize('timeout', [1, 5])
+@pytest.mark.more
 def test_client_keeps_the_timeout_of_a_watch(simulation, outage: str, timeout: float) -> None:
     nodes, client = simulation.start_cluster(3), simulation.client()
     results = client.watch_query('echo', timeout=timeout)
@@ -64,6 +66,7 @@ def test_client_keeps_the_timeout_of_a_watch(simulation, outage: str, timeout: f
     assert 0.8 * timeout < simulation.now - began_at < timeout + 1.5
 
 
+@pytest.mark.more
 def test_watch_goes_on_at_another_node_if_its_own_is_frozen(simulation: Simulation) -> None:
     (leader, follower, _), client = simulation.start_cluster(3), simulation.client()
     client.call(client.object(Bank).deposit('ann', 1)).result()

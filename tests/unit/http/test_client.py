@@ -225,6 +225,7 @@ async def test_node_that_shuts_down_counts_as_a_missing_leader(
         await asyncio.gather(command, return_exceptions=True)
 
 
+@pytest.mark.more
 async def test_calls_that_have_timed_out_use_no_memory_while_no_node_is_reachable() -> None:
     """The first call has a long timeout, and waits before them in the queue."""
     async with Client(['http://127.0.0.1:1']) as client:

@@ -37,6 +37,7 @@ def test_fields_of_later_releases_are_ignored() -> None:
         lambda children: st.lists(children, max_size=9),
     ).map(msgspec.msgpack.encode)
 )
+@pytest.mark.more
 def test_decoders_raise_only_invalid_frame(data: bytes) -> None:
     """The connection handles no other error."""
     for decode in (decode_requests, decode_answers):

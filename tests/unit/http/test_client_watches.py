@@ -32,6 +32,7 @@ async def test_watch_goes_on_at_the_next_leader_without_a_gap() -> None:
         assert seen == list(range(20))
 
 
+@pytest.mark.more
 async def test_watcher_gets_a_deletion_larger_than_the_history_between_two_polls() -> None:
     count = HISTORY_LENGTH + 2 * TRIMMED
     async with cluster_served(1) as (node,), Client([node.url]) as client:

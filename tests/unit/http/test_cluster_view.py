@@ -80,6 +80,7 @@ async def test_member_without_a_majority_says_that_its_page_may_be_out_of_date()
         assert page.events()[-1] == 'There are no problems any more.'
 
 
+@pytest.mark.more
 async def test_page_that_is_opened_again_does_not_show_old_problems() -> None:
     async with viewed() as (cluster, page):
         cluster.network.cut_off('b')

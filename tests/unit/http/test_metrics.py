@@ -30,6 +30,7 @@ async def samples_of(client: Client) -> Samples:
     }
 
 
+@pytest.mark.more
 async def test_metrics_of_a_leader() -> None:
     """The metrics show its role, its log, its peers, and how long commits and writes take."""
     async with Cluster('abc') as cluster, served(cluster['a']) as client:

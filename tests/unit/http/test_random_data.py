@@ -12,6 +12,7 @@ from tests.unit.http.raw_connections import CLOSE, REPLY
 @pytest.mark.parametrize(
     'target', ['nodes', 'clients', pytest.param('answers', marks=pytest.mark.more)]
 )
+@pytest.mark.more
 async def test_random_data_do_not_change_a_node_nor_fill_its_memory(target: str) -> None:
     """They fail a call, or close the connection."""
     tracemalloc.start()

@@ -4,7 +4,6 @@ See docs/reference/rest.md. `test_errors` checks the status of each error.
 """
 
 import asyncio
-from typing import Any
 
 import pytest
 from aiohttp import web
@@ -202,27 +201,20 @@ async def test_uncommitted_entries_of_a_new_leader_count_as_lag() -> None:
             assert (await ask(client, 'GET', '/ready')).result == 'ready'
 
 
+@pytest.mark.more
 async def test_node_with_many_committed_entries_to_apply_is_not_ready() -> None:
     """Local queries would return an old state. The limit is 1000 entries."""
-    may_apply = asyncio.Event()
-
-    async def wait(_: Any) -> None:
-        await may_apply.wait()
-
-    processors = {'wait': wait, 'add': lambda _: None}
-    async with (
-        Cluster('a', state_machine=None, processors=processors) as cluster,
-        served(cluster['a']) as client,
-    ):
-        await cluster['a'].execute('add')  # so that the node knows it to be cheap, and admits all
-        calls = [asyncio.create_task(cluster['a'].execute('wait', timeout=60))]
-        calls += [asyncio.create_task(cluster['a'].execute('add', timeout=60)) for _ in range(1100)]
-        await cluster.until(lambda: cluster['a'].status.commit_count > 1100)
+    async with Cluster('ab', heartbeat=0.5) as cluster, served(cluster['b']) as client:
+        may_apply = cluster.ledgers['b'].gate
+        may_apply.clear()
+        await cluster['a'].execute('add when open', timeout=60)
+        await asyncio.gather(*(cluster['a'].execute('add', timeout=60) for _ in range(1100)))
+        await cluster.until(lambda: cluster['b'].status.commit_count > 1100)
         refused = await ask(client, 'GET', '/ready')
         assert refused.status == 503
         assert 'committed entries to apply' in str(refused.error)
         may_apply.set()
-        await asyncio.gather(*calls)
+        await cluster['b'].ensure_linearizable(timeout=60)
         assert (await ask(client, 'GET', '/ready')).status == 200
 
 

@@ -110,6 +110,7 @@ def run_with_faults(seed: int, make_store: Callable[[], KeyValueStore]) -> tuple
 
 
 @pytest.mark.parametrize('seed', seeds(quick=1, total=12))
+@pytest.mark.more
 def test_store_is_linearizable_under_faults(seed: int) -> None:
     """Also, each version has one value, and a later write has a greater version.
 

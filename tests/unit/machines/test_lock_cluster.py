@@ -97,6 +97,7 @@ def run_with_faults(seed: int, ttl: float, releases: float, action: str = 'acqui
 
 
 @pytest.mark.parametrize('seed', seeds(quick=1, total=8))
+@pytest.mark.more
 def test_lock_is_linearizable_under_faults(seed: int) -> None:
     """Each token belongs to one owner. The leases are too long to end during the test."""
     history = run_with_faults(seed, ttl=1e6, releases=0.5)

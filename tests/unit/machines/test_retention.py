@@ -75,6 +75,7 @@ def test_grace_period_does_not_keep_more_revisions_than_the_default() -> None:
 
 
 @pytest.mark.parametrize('retention', [{'revisions': 60}, {'seconds': 60}], ids=str)
+@pytest.mark.more
 def test_history_is_as_long_as_its_retention(retention: Any) -> None:
     """That can be more changes than by default. A snapshot keeps the retention and the times."""
     store = present_store()
@@ -133,6 +134,7 @@ def test_client_can_compact_what_the_store_has_dropped_but_not_twice() -> None:
     assert store.copy(KeyValueStore()).compact(revision=first) == {'error': COMPACTED}
 
 
+@pytest.mark.more
 def test_large_compaction_is_freed_in_steps_that_the_leader_asks_for() -> None:
     store = present_store()
     fill(store, STEP)
@@ -147,6 +149,7 @@ def test_large_compaction_is_freed_in_steps_that_the_leader_asks_for() -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.more
 async def test_watcher_far_behind_gets_a_long_history_in_chunks_of_whole_revisions() -> None:
     store, count = present_store(), CHUNK_LENGTH // 2 + 1
     revisions = [fill(store, count, value) for value in '123']

@@ -350,6 +350,7 @@ async def test_invalid_interval_is_refused(kind: Any, name: str, seconds: float)
 @pytest.mark.asyncio
 @pytest.mark.looptime
 @pytest.mark.parametrize('order', ['abc', 'cba', 'bca'])
+@pytest.mark.more
 async def test_healthy_first_start_warns_once_of_each_node_that_waits(
     order: str, caplog: pytest.LogCaptureFixture
 ) -> None:

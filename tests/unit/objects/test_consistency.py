@@ -43,6 +43,7 @@ async def test_verify_finds_copies_that_differ() -> None:
 
 
 @pytest.mark.parametrize('action', ['sell_and_tell', 'sell'])
+@pytest.mark.more
 async def test_copies_that_differ_are_noticed_soon_after_a_start(
     action: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -53,6 +54,7 @@ async def test_copies_that_differ_are_noticed_soon_after_a_start(
         assert 'no state has a majority' in caplog.text
 
 
+@pytest.mark.more
 async def test_equal_copies_raise_no_alarm(caplog: pytest.LogCaptureFixture) -> None:
     async with three_nodes(Tickets, heartbeat=1.0) as (a, b, _):
         for name in 'abcdefgh':

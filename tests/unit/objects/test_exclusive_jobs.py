@@ -176,6 +176,7 @@ async def test_periodic_job_keeps_the_lock_between_its_runs() -> None:
 
 
 @pytest.mark.parametrize('is_clean', [True, False])
+@pytest.mark.more
 async def test_next_holder_runs_a_periodic_job_when_it_is_due_and_not_before(
     network: Network, *, is_clean: bool
 ) -> None:
@@ -269,6 +270,7 @@ class Odd(Exception):
 
 
 @pytest.mark.parametrize('error', [Odd(), asyncio.CancelledError(), NodeStopped('mine')])
+@pytest.mark.more
 async def test_job_that_raises_is_logged_in_one_line_and_moves_on(
     error: BaseException, caplog: pytest.LogCaptureFixture
 ) -> None:

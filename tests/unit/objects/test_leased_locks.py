@@ -42,6 +42,7 @@ async def test_nobody_else_can_end_the_hold_of_a_lease_or_request_a_second_lock(
             await a.node.execute('@locks.request', {'name': 'y', 'lease': lease})
 
 
+@pytest.mark.more
 async def test_waiting_callers_write_only_renewals_and_share_one_watch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -67,6 +68,7 @@ async def test_one_command_renews_all_locks_and_leases_of_a_node(
         assert commands == [RENEW_LEASES] * 4
 
 
+@pytest.mark.more
 async def test_caller_that_loses_its_lease_while_it_waits_queues_again(network: Network) -> None:  # noqa: F811
     async with three_nodes() as (a, b, c):
         async with a.lock('x'):
@@ -79,6 +81,7 @@ async def test_caller_that_loses_its_lease_while_it_waits_queues_again(network: 
         assert await waiting > 11
 
 
+@pytest.mark.more
 async def test_callers_of_an_earlier_release_and_of_this_one_take_turns() -> None:
     order: list[str] = []
 

@@ -21,6 +21,7 @@ from tests.unit.objects.test_locks import record_commands
 pytestmark = in_virtual_time
 
 
+@pytest.mark.more
 async def test_nodes_that_ask_again_at_once_take_turns() -> None:
     turns: Counter[Cluster[Any]] = Counter()
 

@@ -106,6 +106,7 @@ async def test_lock_is_renewed_and_waiting_writes_nothing_to_the_log(
             waiting.cancel()
 
 
+@pytest.mark.more
 async def test_lock_of_a_stopped_node_expires() -> None:
     async with three_nodes() as (a, b, _):
         holding = asyncio.create_task(hold_for_ever(a, ttl=5))
@@ -155,6 +156,7 @@ async def test_body_does_not_begin_if_the_lock_has_expired_already() -> None:
         assert not has_begun
 
 
+@pytest.mark.more
 async def test_lock_outlives_a_short_failure_of_the_cluster(
     protocol: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -171,6 +173,7 @@ async def test_lock_outlives_a_short_failure_of_the_cluster(
             assert len(commands) <= 5  # one every 3 s
 
 
+@pytest.mark.more
 async def test_time_counts_from_when_a_slow_renewal_was_sent() -> None:
     clock = asyncio.get_running_loop().time
     async with three_nodes() as (a, b, c):
@@ -282,6 +285,7 @@ async def test_error_of_the_body_passes_through() -> None:
 
 
 @pytest.mark.parametrize('turns_between', [None, 0, 1, 3])
+@pytest.mark.more
 async def test_cancelled_caller_does_not_keep_the_lock(turns_between: Optional[int]) -> None:
     """It is cancelled in each turn of the event loop, once or twice."""
 
@@ -353,6 +357,7 @@ async def test_waiting_caller_fails_at_once_if_its_node_stops() -> None:
 
 
 @pytest.mark.parametrize('timeout', [0, 0.5, 20])
+@pytest.mark.more
 async def test_caller_gives_up_at_its_timeout_and_leaves_no_place_in_the_queue(
     timeout: float,
 ) -> None:
@@ -371,6 +376,7 @@ async def test_caller_gives_up_at_its_timeout_and_leaves_no_place_in_the_queue(
 
 
 @pytest.mark.parametrize('timeout', [0, 1e-9, 1])
+@pytest.mark.more
 async def test_timeout_limits_neither_the_first_attempt_nor_the_body(timeout: float) -> None:
     async with three_nodes() as (_, b, _), b.lock('x', timeout=timeout):
         await asyncio.sleep(20)

@@ -156,7 +156,7 @@ def program(type_: Any, **attributes: Any) -> Any:
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize('seed', seeds(quick=15, total=600))
+@pytest.mark.parametrize('seed', seeds(quick=15, more=200, total=600))
 async def test_programs_understand_each_other(seed: int) -> None:
     pair = Types(Random(seed)).pair(3, is_frozen=False)
     state = program(pair.new, total=0)

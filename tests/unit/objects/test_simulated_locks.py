@@ -14,6 +14,7 @@ from tests.support.marks import seeds
 from tests.unit.objects.stock import Stock
 
 
+@pytest.mark.more
 def test_paused_caller_does_not_begin_with_a_lock_that_it_has_lost_meanwhile() -> None:
     tokens: list[int] = []
 
@@ -53,7 +54,8 @@ def test_daily_job_runs_once_although_it_is_started_with_each_restart(
     assert len(runs) == 1
 
 
-@pytest.mark.parametrize('seed', seeds(quick=2, total=20))
+@pytest.mark.parametrize('seed', seeds(quick=2, more=6, total=20))
+@pytest.mark.more
 def test_bodies_never_overlap_and_nothing_is_left_after_faults_and_timeouts(seed: int) -> None:
     """No process is paused here, so a holder's deadline passes before that of the cluster."""
     random, inside, tokens = Random(seed), set[int](), list[int]()

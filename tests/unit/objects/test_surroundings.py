@@ -76,6 +76,7 @@ async def test_new_cluster_adopts_the_decimal_context_of_its_process(
     assert 'decimal context' not in caplog.text
 
 
+@pytest.mark.more
 async def test_all_nodes_use_the_decimal_context_of_the_founder() -> None:
     nodes = [Cluster(url, peers=PEERS, state=Shop(), data=None) for url in PEERS]
     async with AsyncExitStack() as stack:

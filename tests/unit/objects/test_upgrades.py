@@ -47,6 +47,7 @@ async def restart(cluster: Cluster[Any], state: Any) -> Cluster[Any]:
     return restarted
 
 
+@pytest.mark.more
 async def test_new_command_is_refused_until_all_voters_have_it() -> None:
     """In the log, it would stop the other nodes."""
     async with three_nodes(Counter) as (old_a, old_b, old_c):
@@ -142,6 +143,7 @@ async def test_new_command_is_refused_as_soon_as_the_cluster_has_formed() -> Non
         assert [await node.execute('add', {}) for node in (a, b)] == [1, 2]
 
 
+@pytest.mark.more
 async def test_node_that_never_announces_its_commands_does_not_block_the_others() -> None:
     """It may have failed when the cluster was new."""
     async with two_nodes(New(), New()) as ((a, machine), _):

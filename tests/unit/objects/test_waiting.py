@@ -93,6 +93,7 @@ async def collect(results, values: list) -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_watch_yields_the_present_result_and_then_each_one_that_differs() -> None:
     async with three_nodes(Shelf) as (a, b, _):
         await a.state.add(10)
@@ -130,6 +131,7 @@ async def test_watcher_on_a_follower_does_not_wait_for_a_heartbeat() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_waiting_writes_nothing() -> None:
     async with three_nodes(Shelf, verify_every=float('inf')) as (a, b, _):
         await asyncio.sleep(30)
@@ -196,6 +198,7 @@ def test_watcher_and_waiter_survive_an_election() -> None:
 
 
 @pytest.mark.parametrize('role', [0, 1])
+@pytest.mark.more
 def test_watcher_that_is_cut_off_learns_of_it_and_a_waiter_goes_on(role: int) -> None:
     with Simulation(Shelf, seed=1) as simulation:
         nodes = start(simulation)
@@ -212,6 +215,7 @@ def test_watcher_that_is_cut_off_learns_of_it_and_a_waiter_goes_on(role: int) ->
         assert waiting.result() == 0
 
 
+@pytest.mark.more
 def test_watcher_learns_that_the_leader_does_not_hear_its_node() -> None:
     """The heartbeats still arrive, but the leader sends no entries to a silent follower."""
     with Simulation(Shelf, seed=1) as simulation:
@@ -266,6 +270,7 @@ def test_watcher_wakes_when_a_snapshot_is_installed() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_command_is_applied_only_while_its_condition_holds() -> None:
     async with three_nodes(Shelf) as nodes:
         tasks = [asyncio.create_task(each.state.take(2)) for each in nodes]
@@ -280,6 +285,7 @@ async def test_command_is_applied_only_while_its_condition_holds() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_one_change_costs_one_command_for_each_node_however_many_wait() -> None:
     async with three_nodes(Shelf, verify_every=float('inf')) as nodes:
         calls = [each.state.take(who=str(number)) for each in nodes for number in range(100)]
@@ -366,6 +372,7 @@ def test_blocking_cluster_waits_and_watches() -> None:
 
 
 @in_virtual_time
+@pytest.mark.more
 async def test_timer_runs_a_method_once_and_the_same_key_replaces_it() -> None:
     async with three_nodes(Shelf) as nodes:
         shelf = nodes[0].state

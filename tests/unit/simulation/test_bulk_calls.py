@@ -84,6 +84,7 @@ def ending_of(report: Report) -> str:
 
 
 @pytest.mark.parametrize('seed', seeds(quick=1, total=8))
+@pytest.mark.more
 def test_bulk_calls_are_applied_once_and_in_order(seed: int) -> None:
     simulate(seed)
 

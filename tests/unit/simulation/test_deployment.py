@@ -13,7 +13,8 @@ from consensual.testing.deployment.workload import FinalState
 from tests.support.marks import seeds
 
 
-@pytest.mark.parametrize('seed', seeds(quick=1, total=15))
+@pytest.mark.parametrize('seed', seeds(quick=1, more=8, total=15))
+@pytest.mark.more
 def test_misbehaving_callers_get_right_answers_under_faults(seed: int) -> None:
     report = run_deployment(seed, 20)
     assert report.broken == []

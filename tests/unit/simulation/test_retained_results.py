@@ -17,6 +17,7 @@ from consensual.testing.soak import draw_plan, run_plan
 @pytest.mark.parametrize(
     'seed', [1, 3, *(pytest.param(seed, marks=pytest.mark.more) for seed in (0, 2))]
 )
+@pytest.mark.more
 def test_commands_are_applied_once_while_results_are_given_up(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
@@ -42,6 +43,7 @@ class Echo:
         self.processors = {'echo': lambda text: text}
 
 
+@pytest.mark.more
 def test_acknowledgement_that_waits_in_the_log_is_not_repeated() -> None:
     """Otherwise they fill the log faster than slow followers commit it."""
     with Simulation(Echo, seed=1, write_time=0.2) as simulation:

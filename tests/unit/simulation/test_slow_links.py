@@ -63,6 +63,7 @@ def seconds_until_equal(simulation: Simulation[Ledger], node: SimulatedNode[Ledg
 
 
 @pytest.mark.parametrize(('count', 'size'), [(1000, 1000), (8, 125_000), (1, 1_000_000)])
+@pytest.mark.more
 def test_follower_behind_a_slow_link_catches_up(
     simulation: Simulation[Ledger], count: int, size: int
 ) -> None:

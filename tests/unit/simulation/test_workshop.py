@@ -8,6 +8,7 @@ from tests.unit.simulation.workshop import main, play
 @pytest.mark.parametrize(
     'seed', [*range(2), *(pytest.param(seed, marks=pytest.mark.more) for seed in range(2, 20))]
 )
+@pytest.mark.more
 def test_jobs_permits_timers_watchers_and_waiters_survive_faults(seed: int) -> None:
     totals, broken = play(seed)
     assert (broken, totals['leases'] > 0) == ([], True)

@@ -142,6 +142,7 @@ def test_member_that_does_not_catch_up_is_reported(simulation: Ledgers) -> None:
 @pytest.mark.parametrize(
     ('is_cut_off', 'broken'), [(False, set()), (True, {'a_majority_makes_progress'})]
 )
+@pytest.mark.more
 def test_with_tiny_limits_a_member_has_time_as_long_as_it_catches_up(
     monkeypatch: Patch, is_cut_off: bool, broken: set[str]
 ) -> None:

@@ -153,6 +153,7 @@ def test_clients_add_faults_to_a_schedule_and_change_no_other() -> None:
     assert {type(each.fault) for each in added} == {faults.Crash, faults.Pause, faults.Isolate}
 
 
+@pytest.mark.more
 def test_hypothesis_finds_faults_of_clients() -> None:
     fault = find(
         any_faults(clients=['c1']),

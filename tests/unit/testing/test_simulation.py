@@ -57,6 +57,7 @@ def eventful_trace(seed: int) -> str:
 # traces
 
 
+@pytest.mark.more
 def test_same_seed_gives_the_same_trace() -> None:
     trace = eventful_trace(3)
     assert trace == eventful_trace(3)

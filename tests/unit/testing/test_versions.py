@@ -78,6 +78,7 @@ def upgrade(simulation: Simulation, version: type, *changes: str, hold: bool = F
     simulation.run(4)
 
 
+@pytest.mark.more
 def test_new_parameter_needs_its_default_until_all_nodes_have_it(simulation: Simulation) -> None:
     node = simulation['n3']
     node.restart_with(Second).result()
@@ -131,6 +132,7 @@ def test_wrong_upgrade_fails_the_test(
     simulation.broken.clear()
 
 
+@pytest.mark.more
 def test_changed_meaning_is_the_same_after_a_restart(simulation: Simulation) -> None:
     upgrade(simulation, Flagged, 'double')
     simulation['n3'].take_snapshot().result()
@@ -140,6 +142,7 @@ def test_changed_meaning_is_the_same_after_a_restart(simulation: Simulation) -> 
     assert simulation['n3'].machine.total == 13
 
 
+@pytest.mark.more
 def test_rollback_of_an_attribute_is_possible_only_before_activation(
     simulation: Simulation,
 ) -> None:
@@ -150,6 +153,7 @@ def test_rollback_of_an_attribute_is_possible_only_before_activation(
         simulation['n3'].restart_with(First).result()
 
 
+@pytest.mark.more
 def test_command_is_refused_after_a_rollback_that_lacks_it(simulation: Simulation) -> None:
     upgrade(simulation, Clearable)
     simulation['n3'].restart_with(First).result()
@@ -159,6 +163,7 @@ def test_command_is_refused_after_a_rollback_that_lacks_it(simulation: Simulatio
     settle(simulation)
 
 
+@pytest.mark.more
 def test_clients_of_both_versions_work_during_a_rolling_upgrade(simulation: Simulation) -> None:
     clients = {First: simulation.client(), Second: simulation.client()}
     for node in simulation:

@@ -238,6 +238,7 @@ def test_node_of_a_founded_cluster_never_erases_its_data() -> None:
 
 @pytest.mark.parametrize('is_disk_lost', [pytest.param(False, marks=pytest.mark.more), True])
 @pytest.mark.parametrize('name', ['a', *(pytest.param(it, marks=pytest.mark.more) for it in 'bc')])
+@pytest.mark.more
 def test_founding_survives_a_crash_at_any_step(name: str, is_disk_lost: bool) -> None:
     """Each history kills the node one step later than the one before. Node a is the founder.
 
@@ -256,7 +257,7 @@ def test_founding_survives_a_crash_at_any_step(name: str, is_disk_lost: bool) ->
     assert count > 50, 'the founding took so few steps that the test missed most of it'
 
 
-@pytest.mark.parametrize('seed', seeds(quick=20, total=1000))
+@pytest.mark.parametrize('seed', seeds(quick=20, more=400, total=1000))
 def test_founding_succeeds_in_random_histories(seed: int) -> None:
     """Nodes start late, crash, lose disks and are cut off. See `bootstrap_histories`."""
     run(seed, 'abcd' if seed % 4 == 3 else 'abc')

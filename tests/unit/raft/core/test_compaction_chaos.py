@@ -130,6 +130,7 @@ def test_compaction_at_random_times_does_not_change_what_is_applied(seed):
 
 
 @pytest.mark.parametrize('seed', seeds(quick=1, total=8))
+@pytest.mark.more
 def test_members_that_lose_their_data_are_readmitted(seed):
     """The members lose their data one at a time, with enough time between for a readmission."""
     faults = RandomFaults(seed)

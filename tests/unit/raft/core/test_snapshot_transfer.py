@@ -304,6 +304,7 @@ def test_reordered_chunks_cause_few_repetitions(seed):
 
 
 @given(st.randoms(use_true_random=True))
+@pytest.mark.more
 def test_follower_gets_the_snapshot_although_chunks_are_lost_and_reordered(random):
     """Chunks are also repeated, and replies are lost."""
 

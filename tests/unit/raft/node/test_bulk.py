@@ -252,6 +252,7 @@ async def test_command_that_is_not_active_ends_the_call_after_those_before_it() 
         assert (error.applied, error.unknown, error.unsent) == (4, [], commands[4:])
 
 
+@pytest.mark.more
 async def test_outcomes_wait_until_a_suspect_state_is_found_right() -> None:
     async with Counters() as cluster:
         node, report = await restart_after_a_wrong_state(cluster, 0), Report()

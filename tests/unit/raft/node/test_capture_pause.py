@@ -94,6 +94,7 @@ async def test_membership_change_outlasts_a_capture() -> None:
 
 @pytest.mark.parametrize(('begins', 'expires'), [(-1, PAUSE + 2), (4, PAUSE + 3)])
 @on_blockable_loop
+@pytest.mark.more
 async def test_timeout_runs_before_and_after_a_capture(begins: float, expires: float) -> None:
     """The times are seconds after the beginning of the capture. The timeout is 3 s."""
 

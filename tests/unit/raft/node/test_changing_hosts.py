@@ -105,6 +105,7 @@ async def test_voter_is_removed_no_sooner_than_after_that_time() -> None:
         await until_voters(cluster, 'abc')
 
 
+@pytest.mark.more
 async def test_nothing_is_removed_without_the_option() -> None:
     async with Cluster('abcd', expect=3) as cluster:
         cluster.crash('d')

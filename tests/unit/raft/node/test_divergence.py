@@ -154,6 +154,7 @@ async def test_without_a_majority_nothing_stops(caplog: pytest.LogCaptureFixture
         assert 'no state has a majority' in caplog.text
 
 
+@pytest.mark.more
 async def test_states_are_compared_again_when_a_majority_is_possible() -> None:
     """While b is down, it cannot be known whether a or c is right."""
     async with Counters('ac') as cluster:
@@ -227,6 +228,7 @@ async def test_two_processes_with_the_same_problem_are_both_noticed() -> None:
         assert cluster.failed == 'de'
 
 
+@pytest.mark.more
 async def test_checksums_are_written_although_the_leader_is_lost() -> None:
     """It has ended the interval, and is lost before it writes the checksums."""
     async with Counters('abcde', heartbeat=HEARTBEAT) as cluster:
@@ -383,6 +385,7 @@ async def test_class_of_an_exception_is_not_compared(caplog: pytest.LogCaptureFi
 
 
 @pytest.mark.parametrize('wrong', 'ad')
+@pytest.mark.more
 async def test_node_whose_outcomes_are_right_is_not_stopped_with_another(wrong: str) -> None:
     """Node e writes an equal state in another format. The leader is a."""
     async with Counters('abcde') as cluster:

@@ -66,6 +66,7 @@ def small_logs(monkeypatch):
 
 
 @pytest.mark.parametrize('what', ['disk', 'snapshot', 'handler'])
+@pytest.mark.more
 async def test_slow_follower_slows_nobody_and_catches_up(what):
     async with Stallable() as cluster:
         await cluster.hang('c', what)
@@ -77,6 +78,7 @@ async def test_slow_follower_slows_nobody_and_catches_up(what):
 
 
 @pytest.mark.parametrize('what', ['disk', 'snapshot', 'handler'])
+@pytest.mark.more
 async def test_slow_leader_refuses_but_leases_are_renewed(what):
     async with Stallable() as cluster, cluster['b'].lease(ttl=3):
         await cluster.hang('a', what)
@@ -113,6 +115,7 @@ async def test_full_follower_takes_the_first_entry_of_a_new_leader():
         await cluster['b'].ensure_linearizable()
 
 
+@pytest.mark.more
 async def test_full_follower_takes_a_change_of_members():
     async with Stallable(idle='d') as cluster:
         await fill_c(cluster)

@@ -83,6 +83,7 @@ async def test_single_node_keeps_the_log_of_a_command_that_fails_after_a_restart
 
 
 @pytest.mark.parametrize('bad', ['xxx', 'xyz', 'xx-'], ids=['same', 'different', 'majority'])
+@pytest.mark.more
 async def test_three_nodes_keep_their_logs_and_stop_no_right_one(bad):
     async with Cluster('', heartbeat=0.4) as cluster:
         await form(cluster, 'abc')
@@ -161,6 +162,7 @@ async def test_failures_before_protocol_4_are_not_recorded_as_successes(monkeypa
         assert reports(cluster['a']) == []
 
 
+@pytest.mark.more
 async def test_failures_that_a_writer_has_forgotten_are_outside_of_its_record():
     writer, reader, error = Failures(), Failures(), ValueError()
     for index in range(1, LIMIT + 3):

@@ -54,6 +54,7 @@ async def rush(make_call, rate, seconds):
 
 
 @pytest.mark.parametrize('names', ['a', 'b', pytest.param('abc', marks=pytest.mark.more)])
+@pytest.mark.more
 async def test_surplus_is_refused_and_not_applied_while_a_lease_is_kept(names):
     async with Workshops() as cluster, cluster['c'].lease(ttl=3):
         rushes = (rush(lambda n=n: cluster[n].execute('work', COST), 60, 6) for n in names)
@@ -126,6 +127,7 @@ async def test_commands_of_callers_that_gave_up_still_count():
         await cluster['a'].execute('finish', timeout=0.5)
 
 
+@pytest.mark.more
 async def test_slow_commits_end_in_refusals_too(monkeypatch):
     set_limits(monkeypatch, pending_limit=4)
     async with Cluster() as cluster:

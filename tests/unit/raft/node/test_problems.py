@@ -29,6 +29,7 @@ async def test_healthy_cluster_has_no_problems() -> None:
         assert [kinds_of(node) for node in cluster.nodes.values()] == [[], [], []]
 
 
+@pytest.mark.more
 async def test_leader_says_when_the_next_failure_ends_the_majority() -> None:
     async with Cluster('abcde') as cluster:
         cluster.crash('e')
@@ -44,6 +45,7 @@ async def test_fewer_voters_than_expected_are_a_problem() -> None:
         assert kinds_of(cluster['a']) == ['voters']
 
 
+@pytest.mark.more
 async def test_edited_list_of_peers_is_logged_once_and_then_its_end(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

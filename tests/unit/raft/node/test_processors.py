@@ -259,6 +259,7 @@ async def test_leader_without_a_processor_stops_and_is_replaced() -> None:
         assert await cluster['a'].enqueue('old', 1) is not None
 
 
+@pytest.mark.more
 async def test_backlog_of_slow_processors_does_not_delay_heartbeats() -> None:
     """The nodes apply commands for 20 s, and the term does not change."""
 

@@ -48,6 +48,7 @@ class Accounts:
 
 
 @pytest.mark.parametrize('name', 'abc')
+@pytest.mark.more
 async def test_ensure_linearizable_waits_for_all_completed_commands(name: str) -> None:
     """The commands are completed on other nodes, and messages are delayed at random."""
     async with Cluster('abc') as cluster:

@@ -257,6 +257,7 @@ def nested(depth: int) -> Any:
 
 
 @pytest.mark.parametrize('is_split', [False, True])
+@pytest.mark.more
 def test_every_snapshot_that_can_be_encoded_can_be_decoded(is_split):
     """A state that is nested too deeply must be refused while the node still has its log."""
     for depth in [*range(1, 200, 20), *range(850, 1100)]:
@@ -283,6 +284,7 @@ def test_decoding_invalid_data_raises_an_error(data):
 
 
 @given(values, st.data())
+@pytest.mark.more
 def test_decoding_an_incomplete_snapshot_raises_an_error(value, data):
     """The data end after any number of bytes."""
     whole = encoded(surround(value, BATCH_SIZE + 1), make_sessions())
@@ -324,6 +326,7 @@ def test_sessions_are_restored_with_their_outcomes():
 
 
 @given(values)
+@pytest.mark.more
 def test_results_of_commands_are_restored_unchanged(value):
     sessions = make_sessions()
     sessions.by_id[9].outcomes[1] = Outcome(value)

@@ -85,6 +85,7 @@ async def test_new_node_gets_a_large_snapshot_in_chunks_and_the_leader_knows_how
         assert len(cluster.ledgers['d'].restored) == 1
 
 
+@pytest.mark.more
 async def test_commands_and_reads_are_not_delayed_while_a_snapshot_is_sent() -> None:
     """docs/design.md §3: a slow peer does not delay the others."""
     async with SnapshottingCluster('abc', idle='d', snapshot_every=4) as cluster:

@@ -60,6 +60,7 @@ async def test_take_snapshot_compacts_the_log() -> None:
         assert await node.execute('add', 30) == 31
 
 
+@pytest.mark.more
 async def test_members_copy_a_large_state_at_different_moments(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

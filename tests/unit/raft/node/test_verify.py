@@ -85,6 +85,7 @@ async def test_difference_is_logged_and_reported(caplog: pytest.LogCaptureFixtur
         assert report.verification is None
 
 
+@pytest.mark.more
 async def test_wrong_copy_is_replaced_as_the_documentation_says() -> None:
     async with Cluster('abc') as cluster:
         await cluster['a'].execute('add', 1)
@@ -98,6 +99,7 @@ async def test_wrong_copy_is_replaced_as_the_documentation_says() -> None:
         assert found(await cluster['a'].verify()) == ('abc', '', '')
 
 
+@pytest.mark.more
 async def test_member_that_does_not_answer_is_named() -> None:
     async with Cluster('abc') as cluster:
         await cluster['c'].stop()

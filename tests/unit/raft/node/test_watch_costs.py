@@ -63,6 +63,7 @@ async def test_renewal_runs_no_watch() -> None:
 
 @in_virtual_time
 @pytest.mark.parametrize(('count', 'cost', 'burst'), [(1, 0.05, 0.1), (30, 0.0009, 0.25)])
+@pytest.mark.more
 async def test_watches_get_a_tenth_of_the_time_and_the_newest_state(count, cost, burst) -> None:
     bench = Bench({str(number): cost for number in range(count)})
     async with bench.watch() as cluster:

@@ -78,6 +78,7 @@ def cluster_for(kind: Any) -> Any:
 
 
 @for_all_kinds
+@pytest.mark.more
 async def test_lease_has_as_much_time_after_an_outage_as_before(kind: Any) -> None:
     """Also in an idle cluster, and on a node that knows the outage only from a snapshot."""
     async with cluster_for(kind) as cluster:
@@ -96,6 +97,7 @@ async def test_lease_has_as_much_time_after_an_outage_as_before(kind: Any) -> No
 
 
 @for_all_kinds
+@pytest.mark.more
 async def test_frequent_elections_do_not_keep_a_lease_alive(kind: Any) -> None:
     async with cluster_for(kind) as cluster:
         await (lease := kind()).open(cluster)
@@ -139,6 +141,7 @@ async def test_outage_does_not_postpone_timers() -> None:
         await cluster.until(lambda: cluster.machines['a'].values == ['due'], 1)
 
 
+@pytest.mark.more
 async def test_outage_does_not_postpone_the_ttl_of_a_key() -> None:
     async with cluster_for(StoreLease) as cluster:
         await cluster['a'].execute('put', {'key': 'a', 'value': 1, 'ttl': OUTAGE / 2})

@@ -84,6 +84,7 @@ async def test_refusal_is_still_lease_lost_when_it_comes_from_a_snapshot() -> No
             await cluster.recover('a').start()
 
 
+@pytest.mark.more
 async def test_one_entry_renews_all_leases_of_a_node_and_none_is_written_without_one() -> None:
     async with agendas() as cluster:
         async with AsyncExitStack() as stack:
@@ -141,6 +142,7 @@ async def test_timeout_of_the_body_is_not_taken_for_a_lost_lease() -> None:
                 await asyncio.Event().wait()
 
 
+@pytest.mark.more
 async def test_leases_of_a_node_that_has_failed_expire_in_bounded_bursts() -> None:
     async with agendas() as cluster:
         holders = [asyncio.create_task(hold_for_ever(cluster['c'])) for _ in range(300)]
@@ -205,6 +207,7 @@ async def test_lease_whose_release_has_failed_is_not_kept_alive_by_another_one()
         assert [*map(cluster['a'].schedule.has_lease, (kept, lease))] == [True, False]
 
 
+@pytest.mark.more
 async def test_lease_whose_release_has_failed_is_not_kept_alive_by_later_ones() -> None:
     async with agendas() as cluster:
         async with cluster['b'].lease(ttl=30) as lease:
@@ -259,6 +262,7 @@ async def test_stopped_node_opens_no_lease() -> None:
             await hold_for_ever(cluster['a'])
 
 
+@pytest.mark.more
 async def test_node_that_lacks_an_active_handler_stops_at_the_end_of_a_lease() -> None:
     """If it went on without the handler, its state would differ."""
     async with agendas() as cluster:

@@ -86,6 +86,7 @@ async def test_timer_that_raises_is_logged_and_harms_nothing(
     assert '\n' not in message
 
 
+@pytest.mark.more
 async def test_waiting_timer_costs_one_entry_a_minute_and_none_afterwards() -> None:
     async with agendas(heartbeat=1.0) as cluster:
         await cluster['a'].execute('set', [[5.5 * CLOCK_INTERVAL, 'note', 1]])

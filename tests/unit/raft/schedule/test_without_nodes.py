@@ -71,6 +71,7 @@ def test_large_schedule_is_captured_in_short_lines() -> None:
 
 
 @pytest.mark.parametrize('seed', range(3))
+@pytest.mark.more
 def test_simulator_accepts_timers_and_leases_through_crashes_and_snapshots(seed: int) -> None:
     async def work(node: Node) -> None:
         async with node.lease(ttl=3) as lease:
