@@ -396,6 +396,7 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
         replicated state, so its arrays must have the same order in all processes.
     overview: returns the parts, methods and locks of the state machine, as far as it has any.
     measure: takes the time of the cluster's clock. Returns what the parts publish.
+    prefers_copy: returns whether an `unshared` snapshot would now cost less than a forked process.
     """
 
     shape: str = ''
@@ -405,6 +406,7 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     encode_call: EncodeCall | None = None
     overview: Callable[[], Overview] = Overview
     measure: Callable[[float], 'list[Metric | Table | Problem]'] = lambda _: []
+    prefers_copy: Callable[[], bool] = lambda: False
 
 
 def hooks_of(machine: object) -> MachineHooks | None:

@@ -233,6 +233,7 @@ class KeyValueStore:
 
     def __init__(self) -> None:
         self._store = Store()
+        self.consensual_hooks = MachineHooks(prefers_copy=self._store.prefers_copy)
         self._watches = Watches(self._store)
         self.processors: Mapping[str, Processor] = {
             'put': CommandHandler(self._put, decode=Raw),

@@ -49,6 +49,12 @@ EXPIRY_LIMIT = 100
 STEP = 1000
 """Records that are read in one step of restoring."""
 
+COPIED_SIZES = range(1 << 12, 1 << 16)
+"""Average sizes of a record for which a thread encodes a copy, instead of a forked process.
+
+Such a process changes the reference count of each record, so the kernel copies a page for it. For
+larger records, that is little. Smaller ones are so many that a copy would delay the event loop."""
+
 
 class Record(NamedTuple):
     """The value of a key and its four numbers, all as text. See the module's docstring."""
@@ -430,6 +436,10 @@ class Store:
     def snapshot(self) -> dict[str, Any]:
         """Return a copy of the state as JSON types."""
         return {name: copy(item) for name, item in self.lend_state().items()}
+
+    def prefers_copy(self) -> bool:
+        """Return whether `snapshot` costs less than a forked process; see `COPIED_SIZES`."""
+        return self._characters // max(1, len(self.records)) in COPIED_SIZES
 
     def lend_state(self) -> dict[str, Any]:
         """Return the state as JSON types. Later commands change its dicts."""

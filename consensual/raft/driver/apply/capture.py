@@ -95,7 +95,7 @@ class StateCaptures:
 
     @property
     def _can_fork(self) -> bool:
-        return self.may_fork and not self._has_fork_failed
+        return self.may_fork and not self._has_fork_failed and not self._machine.prefers_copy()
 
     async def until_free(self) -> None:
         """Wait until the node may have another forked process."""

@@ -71,6 +71,10 @@ class GuardedMachine:
             return self.hooks.use(program, is_restoring=is_restoring)
         return None
 
+    def prefers_copy(self) -> bool:
+        """Return whether a capture needs neither a pause nor a fork; see `MachineHooks`."""
+        return self.hooks.prefers_copy() and is_unshared(self.check_snapshot_support().snapshot)
+
     def read_state(self, *, can_fork: bool) -> tuple[Iterator[bytes], Iterator[bytes], bool]:
         """Return the state as JSON lines (see `snapshot_codec`), in two iterators, and a flag.
 

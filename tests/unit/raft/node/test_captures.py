@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec import json
@@ -376,4 +377,28 @@ async def test_store_is_not_copied_for_a_forked_process_unless_it_has_a_snapshot
         backup = await node.operations.back_up()
         assert store.copies == copies
         assert backup.snapshot is not None
+        assert json.decode(backup.snapshot.data)['state'] == store.snapshot()
+
+
+@needs_fork
+@pytest.mark.more
+@pytest.mark.parametrize(
+    ('cls', 'size', 'forks'),
+    [
+        (KeyValueStore, 100, 1),
+        (KeyValueStore, 10_000, 0),
+        (KeyValueStore, 100_000, 1),
+        (CountingStore, 10_000, 1),  # its own `snapshot` would need a pause
+    ],
+)
+async def test_store_is_not_forked_if_a_copy_costs_less(
+    cls: type[KeyValueStore], size: int, forks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = cls()
+    async with open_empty_node(store, may_fork=True) as node:
+        await node.solo()
+        await node.execute('put', {'key': 'a', 'value': 'x' * size})
+        monkeypatch.setattr(os, 'fork', fork := Mock(wraps=os.fork))
+        backup: Any = await node.operations.back_up()
+        assert fork.call_count == forks
         assert json.decode(backup.snapshot.data)['state'] == store.snapshot()
