@@ -22,11 +22,14 @@ BATCH = 2_000
 """Objects that one command adds."""
 
 
+# Shared, because in newer versions of Python each opener loads the system's certificates.
+_opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
 def request(url: str, body: bytes | None = None, method: str | None = None) -> Iterator[bytes]:
     """Send a request, and yield the response in pieces."""
     message = urllib.request.Request(url, body, {'Content-Type': 'application/json'}, method=method)
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(message, timeout=TIMEOUT) as response:
+    with _opener.open(message, timeout=TIMEOUT) as response:
         while data := response.read(1 << 18):
             yield data
 
