@@ -21,6 +21,12 @@ from consensual.raft.core.snapshot_data import (
 )
 from consensual.raft.errors import StorageCorrupted
 
+DISK_FACTOR, DISK_RESERVE = 1.3, 1 << 24
+"""A spool leaves so many times its size free, and so many bytes more.
+
+The storage needs that for its copy, for the entries that come meanwhile, and for its write-ahead
+log. A node stops if that space is lacking."""
+
 
 class Spool:
     """A `SnapshotBuffer` whose data `flush` moves to a file. Another thread may call `flush`.
@@ -78,8 +84,7 @@ class Spool:
                 self._take_back()
 
     def _write_chunk(self, directory: Path) -> None:
-        # A storage needs the same space again, and a node stops if that is lacking.
-        if disk_usage(directory).free < len(self._chunks) * CHUNK_SIZE + STREAMED_SIZE:
+        if disk_usage(directory).free < DISK_FACTOR * len(self._chunks) * CHUNK_SIZE + DISK_RESERVE:
             raise OSError(errno.ENOSPC, 'too little space would be left')
         if self._file is None:
             self._file = TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - see below

@@ -3,12 +3,15 @@
 import tracemalloc
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
+from typing import Any
 from zlib import crc32
 
 import pytest
 
 from consensual.raft.core.snapshot_data import CHUNK_SIZE, STREAMED_SIZE
 from consensual.raft.spool import DataReader, Spool
+from consensual.storage import SQLiteStorage
 
 DATA = Random(0).randbytes(2 * STREAMED_SIZE + 7)
 
@@ -46,4 +49,20 @@ def test_data_is_complete_if_the_disk_fails_in_the_middle(
     spool.flush()
     monkeypatch.setattr('consensual.raft.spool.disk_usage', fail)
     assert bytes(spool.collect([DATA]).data) == DATA + DATA
+    assert 'kept in memory' in caplog.text
+
+
+@pytest.mark.more
+@pytest.mark.asyncio
+async def test_spool_does_not_take_the_space_that_the_storage_needs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    storage: Any = SQLiteStorage(tmp_path / 'a')
+    await storage.load()
+    await storage.stage(3 * DATA)
+    needed, _ = storage.measure_disk()
+    await storage.close()
+    usage = SimpleNamespace(free=needed - CHUNK_SIZE)
+    monkeypatch.setattr('consensual.raft.spool.disk_usage', lambda _: usage)
+    assert bytes(Spool(tmp_path).collect(3 * [DATA]).data) == 3 * DATA
     assert 'kept in memory' in caplog.text
