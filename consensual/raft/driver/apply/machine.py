@@ -185,7 +185,7 @@ class PendingRestore:
             return image
 
         def end_decoding(decoding: 'Future[DecodedSnapshot]') -> None:
-            if decoding.cancelled():
+            if self._decoding is None or decoding.cancelled():
                 return
             if (error := decoding.exception()) is not None:
                 replacing: Future[DecodedSnapshot] = loop.create_future()
@@ -206,5 +206,6 @@ class PendingRestore:
         """Do not replace the state, because of a newer snapshot, a reset, or a stop of the node."""
         if self._decoding is not None:
             self._decoding.cancel()
+            self._decoding = None  # it may be done already, with its callback still to come
         if self._steps is not None:
             self._steps.close()

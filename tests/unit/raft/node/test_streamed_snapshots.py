@@ -2,20 +2,27 @@
 
 import asyncio
 import os
+import sqlite3
+from contextlib import closing
+from math import ceil
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from consensual.machines import KeyValueStore
 from consensual.raft import Stored, Write
 from consensual.raft.driver.apply import capture
+from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
 from consensual.raft.driver.background import snapshots
-from consensual.raft.errors import StorageCorrupted
+from consensual.raft.errors import SnapshotFailed, StorageCorrupted
 from consensual.raft.interfaces import SnapshotData, streaming_of
 from consensual.storage import MemoryStorage, SQLiteStorage
 from consensual.storage.backup import read_backup, write_backup
 from tests.support.cluster import Cluster, urls_of
 from tests.support.waiting import until
+from tests.unit.objects.clusters import use_protocol
 
 pytestmark = pytest.mark.asyncio
 
@@ -105,3 +112,56 @@ async def test_wrapper_that_forwards_attributes_has_not_opted_in(tmp_path: Path)
             return getattr(storage, name)
 
     assert (streaming_of(storage), streaming_of(Wrapper())) == (storage, None)
+
+
+@pytest.mark.more
+async def test_snapshot_beyond_the_limit_of_earlier_releases_fails_and_the_log_stays(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    use_protocol(monkeypatch, 3)
+    monkeypatch.setattr(snapshots, 'SNAPSHOT_LIMIT', 1000)
+    async with Cluster('a', **OPTIONS) as cluster:
+        await cluster['a'].take_snapshot()
+        index = cluster['a'].status.snapshot_index
+        await cluster['a'].execute('add', 'x' * 1000)
+        with pytest.raises(SnapshotFailed, match='earlier releases accept at most 1000 bytes'):
+            await cluster['a'].take_snapshot()
+        assert cluster['a'].status.snapshot_index == index > 0
+
+
+@pytest.mark.more
+async def test_same_node_sends_its_snapshot_after_a_restart_and_frees_old_ones(
+    tmp_path: Path,
+) -> None:
+    storages = {name: SQLiteStorage(tmp_path / name) for name in 'ab'}
+    options = OPTIONS | {'election_timeout': 1}  # a restart waits for an election
+    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **options) as cluster:
+        await fill(cluster)
+        await cluster['a'].stop()
+        await cluster['a'].start()
+        assert await cluster['a'].attach_nodes(urls_of('b')) is None
+        for text in 'pqr':
+            await cluster['b'].execute('add', text, timeout=60)
+            for name in 'ab':
+                await cluster[name].take_snapshot()
+        assert cluster.ledgers['a'].entries == cluster.ledgers['b'].entries == [*TEXTS, *'pqr']
+        chunks = ceil(sum(map(len, TEXTS)) / SnapshotData.CHUNK_SIZE)
+    for name in 'ab':
+        with closing(sqlite3.connect(tmp_path / name)) as file:
+            assert file.execute('SELECT count(*) FROM piece').fetchone() == (2 * chunks,), name
+
+
+async def test_restore_that_is_cancelled_just_after_decoding_changes_nothing() -> None:
+    """The node may have been reset, and would apply a new log to the state of the old cluster."""
+    loop, store = asyncio.get_running_loop(), KeyValueStore()
+    initial, decoding = store.snapshot(), loop.create_future()
+    restoring = PendingRestore(Mock(data=b'', configuration=Mock(program=None)))
+    restoring.start(
+        Mock(wraps=loop, time=lambda: 0, run_in_executor=lambda *_: decoding),
+        GuardedMachine(store),
+        Mock(),
+    )
+    decoding.set_result(Mock(state=initial | {'revision': 7}))
+    restoring.cancel()
+    await asyncio.sleep(0)
+    assert store.snapshot() == initial
