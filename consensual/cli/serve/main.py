@@ -47,7 +47,7 @@ from consensual.cli.rest_client import (
 from consensual.cli.serve.joining import join_or_create_cluster, load_backup, read_backup_to_restore
 from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
-from consensual.cli.serve.quota import check_quota, is_store, keep_quota
+from consensual.cli.serve.quota import check_quota, count_refusals, is_store, keep_quota
 from consensual.cli.signals import on_shutdown_signal
 from consensual.cli.text_input import path_argument
 from consensual.raft import Node, Sender
@@ -260,6 +260,7 @@ def _prepare_quota(
 
     if is_store(node):
         node.add_check(lambda: check_quota(node, config.quota, config.history))
+        node.add_check(partial(count_refusals, machine))
         return partial(keep_quota, node, config.quota, config.history)
     if isinstance(machine, ObjectMachine) and machine.quota.is_needed and config.history is None:
         return QuotaKeeper(node, machine.quota, config.quota).run

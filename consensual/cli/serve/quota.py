@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from consensual.machines.kv.history import SET_RETENTION, Retention
+from consensual.machines.kv.machine import KeyValueStore
 from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Gauge, Node, Problem
 from consensual.raft.quota import NEARLY_FULL, find_automatic_quota, keep_updated
@@ -75,6 +76,12 @@ def check_quota(
         yield Problem('quota_exceeded', f'The store refuses writes beyond {name}.', advice)
     elif quota['size'] >= NEARLY_FULL * quota['limit']:
         yield Problem('quota', f'The store uses more than {NEARLY_FULL:.0%} of {name}.', advice)
+
+
+def count_refusals(machine: object) -> Iterator[Gauge]:
+    """Yield how many writes a store has refused; see `Node.add_check`."""
+    if isinstance(machine, KeyValueStore):
+        yield Gauge('quota_refusals_total', machine.consensual_refusals)
 
 
 async def keep_quota(node: Node, setting: int | None, history: Retention | None = None) -> None:

@@ -35,7 +35,7 @@ _CHECK_GAUGES = {
     'memory_limit_bytes': 'Memory that the process may use.',
     'quota_bytes': 'The quota of the key-value store, or of the queues.',
     'quota_used_bytes': 'Size of the key-value store or the queues, as the quota counts it.',
-    'quota_refusals_total': 'Checks on this node that found the quota of the queues used up.',
+    'quota_refusals_total': 'Checks on this node that found the quota used up.',
     'backlog_seconds': 'Seconds for which the oldest committed entry has waited to be applied.',
     'refused_commands_total': 'Commands that the node has refused with Overloaded.',
     'log_bytes': 'Memory of the entries in the log.',

@@ -226,6 +226,7 @@ class KeyValueStore:
     error. The caller of a command gets `ProcessorFailed`, which contains the message.
 
     processors, queries: the handlers of the commands and the queries by name. The node calls them.
+    consensual_refusals: the writes that the quota has refused in this process. Not replicated.
     """
 
     consensual_hooks = MachineHooks()
@@ -234,6 +235,7 @@ class KeyValueStore:
     def __init__(self) -> None:
         self._store = Store()
         self.consensual_hooks = MachineHooks(prefers_copy=self._store.prefers_copy)
+        self.consensual_refusals = 0
         self._watches = Watches(self._store)
         self.processors: Mapping[str, Processor] = {
             'put': CommandHandler(self._put, decode=Raw),
@@ -349,6 +351,7 @@ class KeyValueStore:
         if quota is None or not growth or store.size + growth <= quota.limit:
             return
         store.quota = quota._replace(refused_at=store.size)
+        self.consensual_refusals += 1
         raise QuotaExceeded(
             f'nothing was written, because the store has {store.size} bytes, and {growth} more '
             f'would exceed its quota of {quota.limit}: delete keys, or raise the quota'

@@ -9,13 +9,14 @@ import pytest
 
 from consensual._host.resources import MemoryUse
 from consensual.cli.config import retention, size
-from consensual.cli.serve.quota import check_quota, keep_quota, quota_for
+from consensual.cli.serve.quota import check_quota, count_refusals, keep_quota, quota_for
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import EXHAUSTED, NO_SPACE, error_of
 from consensual.machines import KeyValueStore, QuotaExceeded
 from consensual.machines.kv.alarms import SET_ALARM
 from consensual.machines.kv.history import Retention
-from consensual.raft import Problem
+from consensual.machines.kv.quota import SET_QUOTA
+from consensual.raft import Gauge, Problem
 from consensual.raft.driver import reports
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from consensual.raft.quota import INTERVAL
@@ -160,3 +161,15 @@ async def test_size_has_decimal_and_binary_units() -> None:
     for text in '0', '-1', '1G', 'much', '', '9' * 400:
         with pytest.raises(ValueError, match='invalid size'):
             size(text)
+
+
+async def test_refused_writes_are_counted() -> None:
+    async with Cluster('') as cluster:
+        node = cluster.make('a', state_machine=(store := KeyValueStore()))
+        await join(cluster, 'a')
+        await node.operations.administer(SET_QUOTA, {'limit': 1000, 'is_automatic': False})
+        await node.execute('put', {'key': 'a', 'value': 'x' * 700})
+        for action, parameters in ('put', {'key': 'b', 'value': 1}), ('grant', {'ttl': 5}):
+            with pytest.raises(ProcessorFailed):
+                await node.execute(action, parameters)
+        assert [*count_refusals(store)] == [Gauge('quota_refusals_total', 2)]
