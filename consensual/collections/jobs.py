@@ -193,6 +193,7 @@ class Ledger:
     holders: dict[Lease, Holder] = field(default_factory=dict)
     released: dict[Lease, None] = field(default_factory=dict)  # they get no further job
     suspects: dict[int, int] = field(default_factory=dict)  # by worker: the one that it runs
+    next_suspects: dict[int, None] = field(default_factory=dict)  # delayed because another ran
     # How many of the ready jobs became ready in the second before each time, the earliest first.
     ready_since: dict[int, int] = field(default_factory=dict)
     counted: int = 0  # the sum of these numbers
@@ -228,12 +229,8 @@ class Ledger:
         self.last_token = max(self.last_token + 1, lowest)
         return self.last_token
 
-    def clear_suspect(self, holder: Holder, number: int) -> None:
-        """Record that a worker does not run that job any more."""
-        if self.suspects.get(holder.worker) == number:
-            del self.suspects[holder.worker]
-
     def forget_jobs(self) -> None:
         """Remove all that belongs to jobs in the queue."""
         self.notes, self.keys, self.suspects, self.ready_since = {}, {}, {}, {}
+        self.next_suspects = {}
         self.counted = self.cancelled = 0

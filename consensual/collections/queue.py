@@ -201,6 +201,7 @@ class Queue(Generic[T]):
         """Make a delayed job ready. Its timer calls this."""
         if self.delayed.get(id, inf) <= context().time:  # the timer may be from a replaced queue
             del self.delayed[id]
+            self.consensual_ledger.next_suspects.pop(id, None)
             self._offer(id, self.jobs[id], 0)
 
     @command
@@ -216,6 +217,7 @@ class Queue(Generic[T]):
             self.__skip_cancelled()
         else:
             context().cancel(_timer_of(id))
+            self.consensual_ledger.next_suspects.pop(id, None)
         return True
 
     def __skip_cancelled(self) -> None:
@@ -289,7 +291,9 @@ class Queue(Generic[T]):
         time_limit: seconds after which a handler is cancelled, and its attempt has failed. A thread
             cannot be stopped: there is a warning, its job stays held, and its outcome counts.
         grace: seconds that running jobs get after a stop; a further cancellation ends them. Then
-            the jobs are cancelled, and go back uncounted. Threads are always waited for.
+            the jobs are cancelled, and go back uncounted. Threads are waited for. In an outage, the
+            stop takes a few seconds more. A second Ctrl-C ends the blocking form at once, and under
+            `asyncio.run` it stops a node in this process: running attempts may then count as lost.
         ttl: seconds after which the cluster notices that this process has failed.
         stop: an event that stops the worker. Then this call returns.
 
@@ -333,7 +337,7 @@ class Queue(Generic[T]):
                 yield delivery
             except Exception as error:
                 if retry is not None:
-                    await try_to_release(self, lease, outcome_of(error, retry))
+                    await try_to_release(self, lease, outcome_of(error, retry), delivery.id)
                 raise
             await insist(lambda: self.finish(lease, delivery.id))
             if await _is_plain(self):
@@ -364,7 +368,7 @@ class Queue(Generic[T]):
         ledger.released.pop(lease, None)
         for number in self.taken.pop(lease, ()):
             if holder is not None:
-                ledger.clear_suspect(holder, number)
+                self.__clear_suspect(holder, number)
                 self.__open_notes(number).losses += 1
             retry = self.__read_notes(number).retry if holder is None else holder.retry
             self.__fail(number, Outcome('failed', error=LEASE_ENDED, retry=retry))
@@ -452,6 +456,8 @@ class Queue(Generic[T]):
         is_suspect = number in ledger.notes and self.__is_suspect(number, holder.retry)
         if is_suspect and ledger.suspects.setdefault(holder.worker, number) != number:
             self.__put_aside(number)
+            if number in self.delayed:
+                ledger.next_suspects[number] = None
             return 0
         self.__hold(lease, number, job)
         holder.token = ledger.issue_token(lowest_token)
@@ -466,6 +472,19 @@ class Queue(Generic[T]):
         losses = self.__read_notes(number).losses
         is_last = self.jobs[number].attempts + 1 >= self.__find_limit(retry)
         return losses >= (1 if is_last else 2)
+
+    def __clear_suspect(self, holder: Holder, number: int) -> None:
+        """If a worker has run that job as its suspect, make the next one ready."""
+        ledger = self.consensual_ledger
+        if ledger.suspects.get(holder.worker) != number:
+            return
+        del ledger.suspects[holder.worker]
+        if ledger.next_suspects:
+            following = min(ledger.next_suspects)
+            del ledger.next_suspects[following]
+            if self.delayed.pop(following, None) is not None:
+                context().cancel(_timer_of(following))
+                self._offer(following, self.jobs[following], 0)
 
     def __find_limit(self, retry: Retry | None) -> float:
         if retry is not None and retry.attempts is not None:
@@ -485,7 +504,7 @@ class Queue(Generic[T]):
         ledger = self.consensual_ledger
         del self.taken[lease][number]
         if ledger.suspects and lease in ledger.holders:
-            ledger.clear_suspect(ledger.holders[lease], number)
+            self.__clear_suspect(ledger.holders[lease], number)
         match outcome.kind:
             case 'done':
                 self.__remove(number, 'done')

@@ -112,15 +112,29 @@ def outcome_of(error: BaseException, retry: Retry) -> Outcome:
     )
 
 
-async def try_to_release(queue: 'Queue[T]', lease: Lease, outcome: Outcome) -> None:
-    """Report an outcome if that is quick. Otherwise the end of the lease returns the job."""
+async def try_to_release(
+    queue: 'Queue[T]', lease: Lease, outcome: Outcome, job: int | None
+) -> None:
+    """Report an outcome if that is quick. Otherwise the end of the lease returns the job.
+
+    job: its id, for the log; None if the lease is not known to hold one.
+    """
     try:
         async with asyncio.timeout(RELEASE_TIME):
             await insist(partial(queue.consensual_release, lease, outcome))
     except UnknownAction as error:
         logger.warning('a job goes back without its retry policy: %s', error)
     except (ConsensualError, TimeoutError) as error:
-        logger.debug('the lease %d ends without a report: %r', lease, error)
+        _log_lost_report(job, error)
+
+
+def _log_lost_report(job: int | None, error: Exception) -> None:
+    if job is not None:
+        logger.warning(
+            'job %d may run again, or count as failed, because its report was not confirmed: %s',
+            job,
+            str(error) or f'no response within {RELEASE_TIME:g} s',
+        )
 
 
 @dataclass(frozen=True)
@@ -205,7 +219,9 @@ class Worker(Generic[T]):
         for slot in slots:
             slot.stop_waiting()
         seconds = self.options.grace
-        while running := [task for task in (*tasks, *self._senders) if not task.done()]:
+        if busy := sum(slot.has_job for slot in slots):
+            logger.info('a worker stops, and waits up to %g s for %d running job(s)', seconds, busy)
+        while running := [task for task in tasks if not task.done()] or self._cancel_senders():
             try:
                 await asyncio.wait(running, timeout=seconds)
             except asyncio.CancelledError as error:  # ends the time of grace
@@ -216,6 +232,10 @@ class Worker(Generic[T]):
         errors = [task.exception() for task in tasks if not task.cancelled()]
         if first := next(filter(None, [cancellation, *errors]), None):
             raise first
+
+    def _cancel_senders(self) -> list[asyncio.Task[None]]:
+        """Cancel the exchanges that have outlasted their slots, and return them."""
+        return [sender for sender in self._senders if sender.cancel()]
 
     async def _wait_for_stop(self) -> None:
         stop = self.options.stop or asyncio.Event()
@@ -299,6 +319,12 @@ class _Slot(Generic[T]):
         self._job: int | None = None  # the id, from the start of a job until it is reported
         self._attempt: asyncio.Task[Outcome] | None = None
         self._is_grace_over = False
+        self._limit: asyncio.Timeout | None = None  # of `_take_jobs`, while that runs
+
+    @property
+    def has_job(self) -> bool:
+        """Whether a job runs or is being reported."""
+        return self._job is not None
 
     def start(self) -> asyncio.Task[None]:
         """Return a task that ends after a stop."""
@@ -307,15 +333,17 @@ class _Slot(Generic[T]):
         return self._task
 
     def stop_waiting(self) -> None:
-        """End now, unless a job runs or is being reported."""
-        if self._job is None:
+        """End now, unless there is a job."""
+        if not self.has_job:
             self._task.cancel()
 
     def interrupt(self) -> None:
-        """Cancel the handler, because the time of grace is over."""
+        """Cancel the handler, or limit the time for its report, because the time of grace is over."""
         self._is_grace_over = True
         if self._attempt is not None:
             self._attempt.cancel()
+        elif self._limit is not None and self._limit.when() is None:
+            self._limit.reschedule(self._loop.time() + RELEASE_TIME)
 
     @property
     def _is_interrupted(self) -> bool:
@@ -350,11 +378,23 @@ class _Slot(Generic[T]):
         worker.id = worker.id or lease
         await worker.choose_commands()
         try:
-            await self._take_jobs(lease)
+            await self._take_jobs_within_limit(lease)
         except asyncio.CancelledError:
             if worker.is_stopping and worker.is_upgraded:  # a claim may be on its way
-                await try_to_release(self._queue, lease, RETURNED)
+                await try_to_release(self._queue, lease, RETURNED, self._job)
             raise
+
+    async def _take_jobs_within_limit(self, lease: Lease) -> None:
+        self._limit = limit = asyncio.timeout(None)
+        try:
+            async with limit:
+                await self._take_jobs(lease)
+        except TimeoutError as error:
+            if not limit.expired():
+                raise
+            _log_lost_report(self._job, error)
+        finally:
+            self._limit = None
 
     async def _take_jobs(self, lease: Lease) -> None:
         try:
@@ -416,7 +456,10 @@ class _Slot(Generic[T]):
         except InvalidParameters as error:
             if outcome.result is None:
                 raise
-            failure = FailJob(f'the work was done, but its result is no JSON within 1 MiB: {error}')
+            failure = FailJob(
+                'the work was done, but its result cannot be kept. Return JSON values within '
+                f'1 MiB, such as dataclasses.asdict(result) for a dataclass ({error})'
+            )
         logger.error('job %d has failed: %s', self._job, failure)
         return await insist(partial(send, outcome_of(failure, self._options.retry)))
 
@@ -462,8 +505,10 @@ class _Slot(Generic[T]):
         self._attempt = None
         if self._task.cancelling():  # the lease is lost, or the event loop ends
             if outcome is not RETURNED and self._worker.is_upgraded:
-                await try_to_release(self._queue, lease, outcome)
+                await try_to_release(self._queue, lease, outcome, self._job)
             raise asyncio.CancelledError
+        if self._is_grace_over:
+            self.interrupt()
         return outcome
 
     async def _handle(self, delivery: Delivery[T], keeps_result: bool) -> Outcome:

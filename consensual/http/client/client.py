@@ -382,8 +382,18 @@ class Client(Handle):
             raise ClientClosed('a client can be opened only once: create a new one')
         self._owning_loop = OwningLoop()
         self._calls = OpenCalls(self._owning_loop.loop, self._expire)
-        self._tracking_task = self._owning_loop.loop.create_task(self._leader_tracker.run())
+        self._start_tracking()
         return self
+
+    def _start_tracking(self) -> None:
+        self._tracking_task = get_running_loop().create_task(self._leader_tracker.run())
+        self._tracking_task.add_done_callback(lambda _: self._resume_tracking())
+
+    def _resume_tracking(self) -> None:
+        """Connect again for calls in cleanup code, after `asyncio.run` has cancelled all tasks."""
+        is_cancelled = self._tracking_task is not None and self._tracking_task.cancelled()
+        if is_cancelled and any(not call.future.done() for call in self._calls or ()):
+            self._start_tracking()
 
     async def __aexit__(self, *_: object) -> None:
         if self._owning_loop is not None and self._owning_loop.is_forked:
@@ -657,6 +667,7 @@ class Client(Handle):
     def _flush(self) -> None:
         """Send queued calls until `_sent` is full. Drop the calls that have ended."""
         self._is_flush_due = False
+        self._resume_tracking()
         connection = self._leader_tracker.request() if self._waiting else None
         if connection is None or self._owning_loop is None:
             return

@@ -38,7 +38,9 @@ def settle(simulation: Simulation) -> None:
     _start_all(simulation)
     if not simulation.run_until(lambda: not _open_calls(simulation), CALL_TIMEOUT):
         checker.report(
-            'every_call_ends', f'not done after {CALL_TIMEOUT:g} s: {_open_calls(simulation)}'
+            'every_call_ends',
+            f'not done after {CALL_TIMEOUT:g} s: {_open_calls(simulation)}. Start endless code, '
+            'such as a worker, with `call = node.spawn(…)`, and use `call.cancel()` before settle',
         )
     simulation.run(1.0)  # nodes learn meanwhile, for example, that they were removed
     _check_bootstrap(simulation, checker)

@@ -128,7 +128,7 @@ async def return_too_much(_):
         (asyncio.sleep, 'time limit of 3 s'),
         (swallow, 'time limit of 3 s'),
         (cancel_itself, 'CancelledError'),
-        (return_no_json, 'its result'),
+        (return_no_json, 'Return JSON values'),
         (return_too_much, 'its result'),
     ],
 )
@@ -261,6 +261,69 @@ def test_job_that_kills_its_process_fails_alone_even_beside_longer_jobs():
             deadly.clear()
             worker.restart()
         assert (node.machine.jobs, [*node.machine.failed]) == ({}, [1])
+
+
+@pytest.fixture
+def simulation():
+    with Simulation(Queue[int], seed=1, heartbeat=1, is_watched=False, is_traced=False) as it:
+        yield it
+
+
+def test_suspected_jobs_follow_each_other_without_a_pause(simulation):
+    def main(client):
+        return client.object(Queue[int]).work(asyncio.sleep, 6, retry=Retry(0, attempts=2))
+
+    [node] = simulation.start_cluster(1)
+    for _ in range(6):
+        node.call(node.machine.put(10)).result()
+    worker = simulation.client('worker', main=main)
+    simulation.run(1)
+    worker.restart()
+    simulation.run(15)
+    assert node.call(node.machine.cancel(2)).result()
+    simulation.run(46)
+    assert node.call(node.machine.sizes()).result() == EMPTY
+
+
+@pytest.mark.parametrize('seconds', [2, 100])
+def test_stop_in_an_outage_ends_soon_after_its_grace(simulation, seconds, caplog):
+    async def work_briefly(queue):
+        await queue.put(seconds)
+        async with working(queue, asyncio.sleep, grace=3, ttl=60):
+            await asyncio.sleep(1)
+            simulation.isolate('worker')
+            stopped_at = now()
+        return now() - stopped_at
+
+    caplog.set_level('INFO', 'consensual')
+    simulation.start_cluster(1)
+    worker = simulation.client('worker')
+    assert 3 < worker.call(work_briefly(worker.object(Queue[int]))).result() < 6.5
+    assert 'up to 3 s for 1 running' in caplog.text
+    assert 'job 1 may run again' in caplog.text
+
+
+@pytest.mark.parametrize('cleanup', [0, 15])
+def test_job_is_reported_after_asyncio_has_cancelled_all_tasks(simulation, cleanup):
+    async def handle(item):
+        await swallow(item)
+        while now() < began_at + cleanup:  # as a thread does
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(1)
+
+    async def end_the_loop(queue):
+        nonlocal began_at
+        await queue.put(1)
+        async with working(queue, handle) as worker:
+            await asyncio.sleep(1)
+            began_at = now()
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+            await asyncio.wait([worker])
+
+    [node], client, began_at = simulation.start_cluster(1), simulation.client(), 0
+    client.call(end_the_loop(client.object(Queue[int]))).result()
+    assert node.call(node.machine.status(1)).result() == JobStatus('ready')
 
 
 # Threads.

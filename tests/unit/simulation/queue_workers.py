@@ -136,7 +136,8 @@ class Story:
             yield 'no_job_is_lost'
         ledger = queue.consensual_ledger
         size = sum(each.size for each in (*queue.failed.values(), *ledger.kept.values()))
-        if ledger.keys or ledger.suspects or ledger.ready_since or size != queue.consensual_size:
+        suspects = ledger.suspects or ledger.next_suspects
+        if ledger.keys or suspects or ledger.ready_since or size != queue.consensual_size:
             yield 'nothing_is_left_over'
         yield from (f'workers_go_on: {error!r}' for error in self.errors)
 

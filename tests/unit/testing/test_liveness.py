@@ -112,6 +112,7 @@ def test_call_that_does_not_end_is_reported(simulation: Ledgers) -> None:
     settle(simulation)
     assert broken_invariants(simulation) == {'every_call_ends'}
     assert 'n1: wait for ever' in simulation.broken[0].text
+    assert 'node.spawn' in simulation.broken[0].text
 
 
 def test_majority_without_a_leader_is_reported(simulation: Ledgers, monkeypatch: Patch) -> None:
