@@ -40,7 +40,7 @@ class DecoratedMethod(Protocol):
         """Return the declared exception that a failure stands for; otherwise the failure."""
 
     def condition_key(self, text: str) -> Hashable:
-        """Return a value that is equal for packed arguments that give `when` equal arguments."""
+        """Return a value that is equal for packed arguments whose conditions are always equal."""
 
     def find_unknown(self, text: str, refusal: str) -> FieldKey | None:
         """Return the field for which an older node has refused packed arguments, if any."""

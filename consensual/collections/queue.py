@@ -125,8 +125,11 @@ class Queue(Generic[T]):
     def _has_room(self) -> bool:
         return self.max_size is None or len(self.jobs) < self.max_size
 
-    def __can_put(self, key: str | None) -> bool:
-        return self.__find_key(key) is not None or (Queue._has_room(self) and self.__may_grow())
+    def __can_put(self) -> bool:
+        return Queue._has_room(self) and self.__may_grow()
+
+    def __has_key(self, key: str | None) -> bool:
+        return self.__find_key(key) is not None
 
     def __may_grow(self) -> bool:
         return self.__is_miscounted() or within_quota(self)
@@ -141,7 +144,7 @@ class Queue(Generic[T]):
         number = None if key is None else self.consensual_ledger.keys.get(key)
         return number if number in self.jobs else None
 
-    @command(when=__can_put)
+    @command(when=__can_put, unless=__has_key)
     def put(
         self,
         item: T,
@@ -343,7 +346,11 @@ class Queue(Generic[T]):
             if await _is_plain(self):
                 cluster_of(self).reuse_lease(lease)
 
-    @command(when=lambda self: self.ready)
+    def __has_ready(self) -> bool:
+        """Return whether a job is ready. With one function, `take` and `work` share a line."""
+        return bool(self.ready)
+
+    @command(when=__has_ready)
     def claim(self, lease: Lease) -> Delivery[T]:
         """Wait for a job, and take it with a lease. One lease can hold several jobs."""
         number, job = self.__pop_ready()
@@ -381,7 +388,7 @@ class Queue(Generic[T]):
         names = 'claim', 'finish', 'take_back'
         return all(getattr(type(self), name) is getattr(Queue, name) for name in names)
 
-    @command(when=lambda self: self.ready)
+    @command(when=__has_ready)
     def consensual_claim(self, lease: Lease, worker: int, retry: Retry) -> Assignment[T] | None:
         """For `work`: wait for a job, and take it unless it is for another worker."""
         ledger = self.consensual_ledger

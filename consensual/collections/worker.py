@@ -338,7 +338,7 @@ class _Slot(Generic[T]):
             self._task.cancel()
 
     def interrupt(self) -> None:
-        """Cancel the handler, or limit the time for its report, because the time of grace is over."""
+        """Cancel the handler, or limit the time for its report: the time of grace is over."""
         self._is_grace_over = True
         if self._attempt is not None:
             self._attempt.cancel()

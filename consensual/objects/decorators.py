@@ -41,7 +41,11 @@ def command(
 
 @overload
 def command(
-    *, when: Callable[..., object] | None = None, raises: Raises = (), urgent: bool = False
+    *,
+    when: Callable[..., object] | None = None,
+    unless: Callable[..., object] | None = None,
+    raises: Raises = (),
+    urgent: bool = False,
 ) -> _Decorator: ...
 
 
@@ -49,6 +53,7 @@ def command(
     method: Any = None,
     *,
     when: Callable[..., object] | None = None,
+    unless: Callable[..., object] | None = None,
     raises: Raises = (),
     urgent: bool = False,
 ) -> Any:
@@ -67,6 +72,8 @@ def command(
         object, and any parameters of the command by name, and must not change anything. A call
         waits until the condition holds, and is applied only if it still holds then. It waits
         without a limit, unless it is made by `with_timeout`; see `Node.execute_when`.
+    unless: a condition under which a call waits neither for `when` nor for its turn, such as that
+        it is a duplicate. Calls take turns if they give `when` equal arguments.
     raises: a class of exceptions, or several. The caller gets a copy of such an exception, with its
         `args` and annotated attributes, instead of `ProcessorFailed`. It is not logged.
     urgent: under overload, the command overtakes those that wait for admission. This is for cheap
@@ -75,8 +82,10 @@ def command(
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.execute`.
     """
     if method is None:
-        return partial(command, when=when, raises=raises, urgent=urgent)
-    return _decorate(Method(method, is_command=True, when=when, raises=raises, is_urgent=urgent))
+        return partial(command, when=when, unless=unless, raises=raises, urgent=urgent)
+    return _decorate(
+        Method(method, is_command=True, when=when, unless=unless, raises=raises, is_urgent=urgent)
+    )
 
 
 @overload

@@ -84,6 +84,7 @@ class MethodMachine:
         self.quota = ObjectQuota(self.parts)
         self._monitor = Monitor(self.parts)
         self._commands: dict[str, Method] = {}  # also their conditional forms
+        self._first_with_condition: dict[tuple[ReplicatedPart, int], CommandHandler] = {}
         for part in self.parts:
             for name, method in part.methods.items():
                 if method.is_command:
@@ -230,15 +231,31 @@ class MethodMachine:
         if method.at_lease_end:
             handler = replace(handler, at_lease_end=True, check=partial(_reject_lease_end, name))
         if method.when is not None:
-            holds = marking_refusals(method.bind_condition(part.root, part.path))
-            handler = replace(handler, when=lambda packed: run_in(self._decimal, holds, packed))
-            handler = replace(handler, when_key=lambda text: repr(method.condition_key(text)))
+            handler = self._add_conditions(part, method, handler)
             conditional = replace(
-                self._handler(part, method, name + CONDITIONAL), when=handler.when
+                self._handler(part, method, name + CONDITIONAL),
+                when=handler.when,
+                unless=handler.unless,
             )
             self.processors[name + CONDITIONAL] = conditional_form(conditional)
             self._commands[name + CONDITIONAL] = method
         self.processors[name], self._commands[name] = handler, method
+
+    def _add_conditions(
+        self, part: ReplicatedPart, method: Method, handler: CommandHandler
+    ) -> CommandHandler:
+        """Return a handler with conditions. Commands that share `when` then share its line."""
+
+        def prepare(condition: Callable[[Any], object]) -> Callable[[Any], object]:
+            holds = marking_refusals(condition)
+            return lambda packed: run_in(self._decimal, holds, packed)
+
+        if method.unless is not None:
+            handler = replace(handler, unless=prepare(method.bind_exemption(part.root, part.path)))
+        when = prepare(method.bind_condition(part.root, part.path))
+        handler = replace(handler, when=when, when_key=method.when_key)
+        first = self._first_with_condition.setdefault((part, method.when_id), handler)
+        return replace(handler, when=first.when, when_key=first.when_key)
 
     def _encode_call(
         self, action: Any, arguments: Sequence[Any], keywords: Mapping[str, Any]

@@ -49,7 +49,7 @@ class Method:
 
     function: the original function, without the decorator.
     parameters: those of the function, without `self`.
-    when: the condition of a command, if it has one; see `command`.
+    when, unless: the conditions of a command, if it has any; see `command`.
     at_lease_end: the method has the decorator `on_lease_end`.
     raises: the exceptions that callers get as they are; see `command`.
     is_urgent: see `command`.
@@ -61,6 +61,7 @@ class Method:
         *,
         is_command: bool,
         when: Callable[..., object] | None = None,
+        unless: Callable[..., object] | None = None,
         at_lease_end: bool = False,
         raises: Raises = (),
         is_urgent: bool = False,
@@ -86,11 +87,16 @@ class Method:
                 RuntimeWarning,
                 stacklevel=3,
             )
-        self.when, self.at_lease_end = when, at_lease_end
+        self.when, self.unless, self.at_lease_end = when, unless, at_lease_end
         self._signature = _signature_of(function)
         self.parameters = [*self._signature.parameters.values()][1:]
         names = [each.name for each in self.parameters]
         self._when_names = () if when is None else _names_for(when, names, self.name)
+        self._unless_names = () if unless is None else _names_for(unless, names, self.name)
+        if unless is not None and when is None:
+            raise TypeError(f'{self.name} has `unless`, but waits for nothing: add `when`')
+        # Equal for the commands of a part whose `when` always has the same result or error.
+        self.when_id = id(function if self._when_names or raises else when)
         if at_lease_end and names != ['lease']:
             raise TypeError(f'{self.name} must have one parameter beside self: `lease: Lease`')
         self._exceptions = DeclaredExceptions(raises, self.name)
@@ -232,19 +238,27 @@ class Method:
         return self._exceptions.unpack(failure)
 
     def condition_key(self, text: str) -> Hashable:
-        """Return a value that is equal for packed arguments that give `when` equal arguments."""
-        if not self._when_names:
-            return ''
-        arguments = msgspec.json.decode(text)
-        return msgspec.json.encode(
-            {it: arguments[it] for it in self._when_names if it in arguments}
-        )
+        """Return a value that is equal for packed arguments whose conditions are always equal."""
+        return _select(text, self._when_names + self._unless_names)
+
+    def when_key(self, text: str) -> str:
+        """Like `condition_key`, for `when` alone."""
+        return _select(text, self._when_names)
 
     def bind_condition(self, root: object, path: str) -> Callable[[Any], object]:
         """Like `bind`, for `when`."""
-        when: Any = self.when and self._exceptions.catching(self.when)
-        names, find = self._when_names, attrgetter(path) if path else lambda _: root
-        return lambda packed: when(find(root), **{name: getattr(packed, name) for name in names})
+        return self._bind_condition(self.when, self._when_names, root, path)
+
+    def bind_exemption(self, root: object, path: str) -> Callable[[Any], object]:
+        """Like `bind`, for `unless`."""
+        return self._bind_condition(self.unless, self._unless_names, root, path)
+
+    def _bind_condition(
+        self, condition: Any, names: tuple[str, ...], root: object, path: str
+    ) -> Callable[[Any], object]:
+        holds = self._exceptions.catching(condition)
+        find = attrgetter(path) if path else lambda _: root
+        return lambda packed: holds(find(root), **{name: getattr(packed, name) for name in names})
 
     def call_directly(
         self, instance: object, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
@@ -254,8 +268,10 @@ class Method:
         bound.apply_defaults()
         values = self._copy_arguments({it.name: bound.arguments[it.name] for it in self.parameters})
         _check_leases(map(values.get, self.leases))
+        named = {name: values[name] for name in self._unless_names}
+        is_exempt = self.unless is not None and self.unless(instance, **named)
         named = {name: values[name] for name in self._when_names}
-        if self.when is not None and not self.when(instance, **named):
+        if self.when is not None and not is_exempt and not self.when(instance, **named):
             raise TimeoutError(
                 f'{self.name} was not applied: its condition does not hold, and direct() cannot '
                 'wait. Check that first, or give the calling command that condition, too'
@@ -393,6 +409,14 @@ def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
 
         return inspect.signature(function, annotation_format=Format.FORWARDREF)
     return inspect.signature(function)
+
+
+def _select(text: str, names: tuple[str, ...]) -> str:
+    """Return a text for those of the packed arguments that have these names."""
+    if not names:
+        return ''
+    arguments = msgspec.json.decode(text)
+    return msgspec.json.encode({it: arguments[it] for it in names if it in arguments}).decode()
 
 
 def _names_for(when: Any, names: list[str], method: str) -> tuple[str, ...]:

@@ -135,8 +135,10 @@ def names_for_schema(handlers: Mapping[str, Processor]) -> set[str]:
 def conditional_form(handler: 'CommandHandler') -> 'CommandHandler':
     """Return the handler that applies this one only if its condition holds."""
     when: Any = handler.when
+    unless = handler.unless
+    holds = when if unless is None else lambda value: unless(value) or when(value)
     return replace(
-        handler, function=apply_if(when, handler.function), when=None, at_lease_end=False
+        handler, function=apply_if(holds, handler.function), when=None, at_lease_end=False
     )
 
 
@@ -211,6 +213,8 @@ class CommandHandler:
         `Node.execute_when`. It must be deterministic, and change nothing.
     when_key: takes the parameters as JSON text, and returns a text for all that `when` reads of
         them. Processes with equal keys take turns. By default, the key is the whole text.
+        Commands with the same `when` and `when_key` take turns with each other.
+    unless: like `when`. While it holds, a call waits neither for `when` nor for its turn.
     urgent: under overload, the command overtakes those that wait for admission. This is for cheap
         commands that renew or release something.
 
@@ -232,6 +236,7 @@ class CommandHandler:
     at_lease_end: bool = False
     when: Callable[[Any], object] | None = None
     when_key: Callable[[str], str] | None = None
+    unless: Callable[[Any], object] | None = None
     urgent: bool = False
 
     def __post_init__(self) -> None:

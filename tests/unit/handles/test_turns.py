@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from consensual import with_timeout
+from consensual import ProcessorFailed, command, direct, with_timeout
 from consensual.collections import Queue, Semaphore
 from consensual.testing import Simulation
 from tests.unit.objects.test_waiting import Shelf, start
@@ -122,3 +122,82 @@ def test_follower_that_applies_late_gets_its_turn(simulation) -> None:
     follower.slow_down(0.008)
     follower.call(use_permit(follower.machine, 0.2, turns, 'follower'))
     simulation.run_until(lambda: turns['follower'] > 1, limit=4)
+
+
+def test_work_and_take_share_the_jobs(simulation) -> None:
+    async def handle(_: int) -> None:
+        turns['work'] += 1
+
+    async def take(jobs: Queue[int]) -> None:
+        while True:
+            async with jobs.take():
+                turns['take'] += 1
+
+    (node,), client, turns = simulation.start_cluster(1), simulation.client(), Counter[str]()
+    node.call(node.machine.jobs.work(handle))
+    client.call(take(client.object(Depot).jobs))
+    for item in range(10):
+        simulation.run(0.2)
+        node.call(node.machine.jobs.put(item)).result()
+    assert min(turns['work'], turns['take']) >= 4, turns
+
+
+def fill_queue(node: Any) -> None:
+    node.call(node.machine.jobs.configure(max_size=1)).result()
+    node.call(node.machine.jobs.put(0)).result()
+
+
+def make_room(simulation: Simulation, node: Any, times: int) -> None:
+    for _ in range(times):
+        assert node.call(node.machine.jobs.cancel(node.machine.jobs.last_id)).result()
+        assert simulation.run_until(lambda: bool(node.machine.jobs.jobs), 1)
+        simulation.run(0.05)
+
+
+def test_producers_with_keys_share_a_full_queue(simulation) -> None:
+    async def produce(depot: Depot, name: str) -> None:
+        while True:
+            await depot.jobs.put(0, key=f'{name} {turns[name]}')
+            turns[name] += 1
+
+    nodes, client, turns = start(simulation), simulation.client(), Counter[str]()
+    fill_queue(nodes[0])
+    for node in nodes:
+        node.call(produce(node.machine, node.name))
+    client.call(produce(client.object(Depot), 'client'))
+    make_room(simulation, nodes[0], 24)
+    assert (len(turns), min(turns.values()) >= 3) == (4, True), turns
+
+
+def test_free_place_wakes_one_put_with_a_key_and_then_its_duplicate(simulation) -> None:
+    (node,), client, other = simulation.start_cluster(1), simulation.client(), simulation.client()
+    fill_queue(node)
+    client.call(client.object(Depot).shelf.add(0)).result()  # opens its session
+    calls = [client.call(client.object(Depot).jobs.put(0, key=str(it))) for it in range(20)]
+    simulation.run(0.2)
+    duplicate = other.call(other.object(Depot).jobs.put(0, key='3'))
+    before, began_at = node.status.applied_count, simulation.now
+    make_room(simulation, node, 20)
+    assert duplicate.result(limit=0.1) == calls[3].result()
+    assert node.status.applied_count - before < 50
+    assert simulation.now - began_at < 2
+
+
+@dataclass
+class Gate:
+    is_open: bool = False
+
+    @command(when=lambda self: self.is_open, unless=lambda _, rank: 1 // rank)
+    def enter(self, rank: int) -> int:
+        return rank
+
+
+def test_exemption_and_its_error_concern_only_their_own_call() -> None:
+    with Simulation(Gate, seed=1, is_watched=False, is_traced=False) as simulation:
+        (node,) = simulation.start_cluster(1)
+        waiting, exempt, wrong = (node.call(node.machine.enter(it)) for it in (2, 1, 0))
+        with pytest.raises(ProcessorFailed, match='ZeroDivisionError'):
+            wrong.result()
+        assert (exempt.result(), direct(Gate().enter)(1), waiting.is_done) == (1, 1, False)
+    with pytest.raises(TypeError, match='add `when`'):
+        command(unless=lambda _: True)(lambda _: None)

@@ -7,6 +7,7 @@ was applied already is not applied again: the client receives the stored outcome
 """
 
 from collections.abc import Callable
+from functools import partial
 from inspect import iscoroutine
 from typing import TYPE_CHECKING, Any
 
@@ -222,7 +223,10 @@ class ClientSessions:
         """
         run = await self._lifecycle.running()
         forbid_in_handler('a watch')
-        read = (self._find_condition if is_condition else self._find_query)(name, text)
+        if is_condition:
+            read, unless = self._find_conditions(name, text)
+        else:
+            read, unless = self._find_query(name, text), None
         if not is_condition or PROTOCOL_3 not in self._applier.machine.changes:
             await self.begin_read(timeout)
             if PROTOCOL_3 not in self._applier.machine.changes:
@@ -234,13 +238,13 @@ class ClientSessions:
             return await run.watches.wait(('query', name, text), read, seen, timeout)
         session = run.command_requests.own_session if session is None else session
         try:
-            return await run.watches.wait_in_line(name, text, session, read, seen, timeout)
+            return await run.watches.wait_in_line(name, text, session, read, unless, seen, timeout)
         except Exception as error:
             if isinstance(error, ClusterError | NodeStopped):
                 raise
         # The condition may have read old state: one without an account that was just opened.
         await self.begin_read(timeout)
-        return await run.watches.wait_in_line(name, text, session, read, seen, timeout)
+        return await run.watches.wait_in_line(name, text, session, read, unless, seen, timeout)
 
     @property
     def watch_count(self) -> int:
@@ -263,7 +267,10 @@ class ClientSessions:
 
         return read
 
-    def _find_condition(self, action: str, text: str) -> Callable[[], str]:
+    def _find_conditions(
+        self, action: str, text: str
+    ) -> tuple[Callable[[], str], Callable[[], object] | None]:
+        """Return `when` and `unless` of a command, for these parameters."""
         handler = self._applier.handlers.get(action)
         if handler is None or (when := handler.when) is None:
             raise UnknownAction(
@@ -271,7 +278,8 @@ class ClientSessions:
                 'version of the application there'
             )
         value = handler.decode(text_for_log(action, parameters.check(action, text), handler))
-        return lambda: 'true' if when(value) else 'false'
+        unless = None if handler.unless is None else partial(handler.unless, value)
+        return (lambda: 'true' if when(value) else 'false'), unless
 
     def _running(self) -> 'Run':
         """Return the current run of the node; raise the reason if the node is not running."""

@@ -3,6 +3,7 @@
 A process has one place in the line of a condition, named by its session; its own callers queue up
 behind that place (`calls.waiting`). While the condition holds, the first places get a *turn*: they
 are woken, and send their commands. Nothing is taken for a waiter, so a dead one only wastes a turn.
+Callers that differ in their command, or in the arguments of `unless`, have further places.
 
 The log shows each node who waits elsewhere: the session of a command that found its condition false
 gets a place, too. Example, with a waiter on the leader L, and one on the follower F::
@@ -33,7 +34,7 @@ OVERTAKEN_TURNS = 5
 """For the time of so many turns, a line that is being overtaken wakes nobody."""
 
 LineKey = tuple[str, str]
-"""The name of a command, and a digest of what its condition reads of the parameters."""
+"""The first command with a condition, and a digest of what that reads of the parameters."""
 
 
 class Line:
@@ -44,7 +45,8 @@ class Line:
 
     def __init__(self, turn_time: float) -> None:
         self._turn_time = turn_time
-        # Sessions; for a call without one, its future. The next two have only keys of this one.
+        # Sessions; (session, future) for a further call of one, or a call without one. The next two
+        # have only keys of this one.
         self._places: OrderedDict[Hashable, None] = OrderedDict()
         self._calls: dict[Hashable, Future[str]] = {}  # those that wait here, until they are woken
         self._turns: dict[Hashable, float] = {}  # when each ends, the earliest first
@@ -65,12 +67,12 @@ class Line:
 
     def join(self, session: int, call: Future[str]) -> None:
         """Let a call wait for its turn. A process whose command came too late keeps its place."""
-        place = session if session and session not in self._calls else call
+        place = session if session and session not in self._calls else (session, call)
         self._places[place], self._calls[place] = None, call
 
     def leave(self, session: int, call: Future[str]) -> None:
         """Give up the place of a call that has ended, unless it was woken."""
-        for place in session, call:
+        for place in session, (session, call):
             if self._calls.get(place) is call:
                 del self._calls[place]
                 self._remove(place)
@@ -106,11 +108,11 @@ class Line:
 
     def _find_place(self, session: int) -> Hashable:
         """Return the place of a command's sender, who may have waited without naming a session."""
-        if session not in self._places:
+        if session not in self._places or session in self._calls:
             for place in self._places:
                 if place in self._calls:
                     break
-                if not isinstance(place, int):
+                if isinstance(place, tuple) and place[0] in (0, session):
                     return place
         return session
 
@@ -155,12 +157,25 @@ class Lines:
         self._lines: dict[Hashable, Line] = {}
         self._idle: OrderedDict[Hashable, None] = OrderedDict()
         self._actions: dict[str, str] = {}  # those that ever had a line, by their conditional names
+        self._rivals: dict[str, list[str]] = {}
+
+    def _find_rivals(self, action: str) -> list[str]:
+        """Return the commands that share their lines with this one, including itself."""
+        if action not in self._rivals:
+            own = self._handlers[action]
+            self._rivals[action] = [
+                name
+                for name, each in self._handlers.items()
+                if each.when is own.when and each.when_key is own.when_key
+                if name == action or own.when_key is not None
+            ]
+        return self._rivals[action]
 
     def key_of(self, action: str, text: str) -> LineKey:
         """Return the key of the line for a command with these parameters."""
         if (when_key := self._handlers[action].when_key) is not None:
             with suppress(Exception):  # the user's function must not stop the node
-                return action, digest(when_key(text))
+                return self._find_rivals(action)[0], digest(when_key(text))
         return action, digest(text)
 
     def open(self, key: LineKey) -> Line:
@@ -168,7 +183,7 @@ class Lines:
         self._idle.pop(key, None)
         if key not in self._lines:
             self._lines[key] = Line(self._turn_time)
-            self._actions[key[0] + CONDITIONAL] = key[0]
+            self._actions.update({it + CONDITIONAL: it for it in self._find_rivals(key[0])})
         return self._lines[key]
 
     def close(self, key: Hashable) -> None:

@@ -16,7 +16,7 @@ So while it has watches and applies nothing, it checks that the leader hears it.
 
 from asyncio import Future
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from math import inf
 from time import perf_counter
 from typing import Any
@@ -67,6 +67,9 @@ QUIET_TIMEOUTS = 4
 Read = Callable[[], str]
 """Returns a result as text. It must not change the state."""
 
+Exemption = Callable[[], object]
+"""Returns whether a call need not wait in its line; see `CommandHandler.unless`."""
+
 
 class _Watch:
     """A function, and the calls that wait for it.
@@ -82,6 +85,7 @@ class _Watch:
         self.key, self.read, self.line, self.cost = key, read, line, cost
         self.calls: dict[Future[str], tuple[str, float, float]] = {}
         self.asking: dict[Future[str], int] = {}
+        self.exemptions: dict[Future[str], Exemption] = {}
 
 
 class _Lane:
@@ -181,10 +185,17 @@ class Watches(Component):
         """
         self._check_room()
         watch = self._watches.get(key) or self._add(key, read, None)
-        return await self._wait(watch, seen, timeout, 0)
+        return await self._wait(watch, seen, timeout, 0, None)
 
     async def wait_in_line(
-        self, action: str, text: str, session: int, read: Read, seen: str, timeout: float
+        self,
+        action: str,
+        text: str,
+        session: int,
+        read: Read,
+        unless: Exemption | None,
+        seen: str,
+        timeout: float,
     ) -> str:
         """Like `wait` for the condition of a command, but it `HOLDS` only in the caller's turn.
 
@@ -193,7 +204,7 @@ class Watches(Component):
         self._check_room()
         key = self._lines.key_of(action, text)
         watch = self._watches.get(key) or self._add(key, read, self._lines.open(key))
-        return await self._wait(watch, seen, timeout, session)
+        return await self._wait(watch, seen, timeout, session, unless)
 
     def inspect(self) -> Iterator[Problem | Gauge]:
         """Yield how much watches are delayed and refused, and whether that is a problem."""
@@ -243,10 +254,14 @@ class Watches(Component):
             return self._slow
         return self._queries if watch.line is None else self._conditions
 
-    async def _wait(self, watch: _Watch, seen: str, timeout: float, session: int) -> str:
+    async def _wait(
+        self, watch: _Watch, seen: str, timeout: float, session: int, unless: Exemption | None
+    ) -> str:
         future: Future[str] = self._runtime.loop.create_future()
         watch.calls[future] = seen, timeout, (now := self._runtime.loop.time())
         self._count += 1
+        if unless is not None:
+            watch.exemptions[future] = unless
         if not seen:
             watch.asking[future], self._asked[watch] = session, None
         else:
@@ -265,6 +280,7 @@ class Watches(Component):
             self._count -= 1
             del watch.calls[future]
             watch.asking.pop(future, None)
+            watch.exemptions.pop(future, None)
             if watch.line is not None:
                 watch.line.leave(session, future)
             if not watch.calls:
@@ -324,17 +340,23 @@ class Watches(Component):
         while has_run and self._is_watched and self._clock() <= end:
             now, has_run = self._runtime.loop.time(), bool(self._asked)
             if self._asked:
-                self._run(self._asked.popitem(last=False)[0], now)
+                watch = self._asked.popitem(last=False)[0]
+                self._run(watch, watch.asking, now)
             for lane in self._lanes:
                 if lane.next_time <= now:
-                    lane.charge(self._run(lane.pop(), now), now)
+                    watch = lane.pop()
+                    lane.charge(self._run(watch, watch.exemptions, now), now)
                     has_run = True
         self._is_scheduled = False
         self._schedule()
 
-    def _run(self, watch: _Watch, now: float) -> float:
-        """Run a function, and complete the calls that it concerns. Return the seconds to charge."""
+    def _run(self, watch: _Watch, calls: Iterable[Future[str]], now: float) -> float:
+        """Run a function, and complete the calls that it concerns. Return the seconds to charge.
+
+        calls: those whose exemptions are checked.
+        """
         lane, began_at = self._lane_of(watch), self._clock()
+        _wake_exempt(watch, calls)
         _read(watch, now)
         seconds = self._clock() - began_at
         # One long run proves nothing: the process may have been paused, or collected garbage.
@@ -431,6 +453,18 @@ class Watches(Component):
     def _fail_all(self, error: ConsensualError) -> None:
         for watch in self._watches.values():
             _fail(watch, error)
+
+
+def _wake_exempt(watch: _Watch, calls: Iterable[Future[str]]) -> None:
+    for future in calls:
+        if future.done() or future not in watch.exemptions:
+            continue
+        try:
+            is_exempt = bool(watch.exemptions[future]())
+        except BaseException:  # noqa: BLE001 - of the user's function; its command will raise it
+            is_exempt = True
+        if is_exempt:
+            future.set_result(HOLDS)
 
 
 def _read(watch: _Watch, now: float) -> None:
