@@ -82,8 +82,8 @@ NAMES: dict[int, dict[str, str]] = {
         'Holder': 'worker retry token',
         'Kept': 'status until size',
         'Ledger': (
-            'notes keys kept holders released suspects ready_since counted began_at cancelled '
-            'last_token finished retried'
+            'notes keys kept holders released suspects next_suspects ready_since counted began_at '
+            'cancelled last_token finished retried'
         ),
         'Queue': (
             'consensual_ledger consensual_size cancel consensual_claim consensual_claim? '
