@@ -17,6 +17,7 @@ import ssl
 from asyncio import (
     BaseProtocol,
     BaseTransport,
+    Event,
     Protocol,
     Task,
     Transport,
@@ -358,13 +359,27 @@ class _Undecided(Protocol):
 
 
 async def _next_connection(listener: socket) -> tuple[socket, Any]:
-    """Accept a connection. Unlike `sock_accept` of uvloop, wait only if there is none yet."""
-    try:
-        connection, address = listener.accept()
-    except BlockingIOError:
-        return await get_running_loop().sock_accept(listener)
-    connection.setblocking(False)
-    return connection, address
+    """Accept a connection. Wait only if there is none yet.
+
+    `sock_accept` would leave a connection open that arrives just before a cancellation.
+    """
+    loop, is_readable, descriptor = get_running_loop(), Event(), listener.fileno()
+    while True:
+        try:
+            connection, address = listener.accept()
+        except BlockingIOError:
+            is_readable.clear()
+        else:
+            connection.setblocking(False)
+            return connection, address
+        try:
+            loop.add_reader(descriptor, is_readable.set)
+        except NotImplementedError:  # the default event loop of Windows
+            return await loop.sock_accept(listener)
+        try:
+            await is_readable.wait()
+        finally:
+            loop.remove_reader(descriptor)
 
 
 async def _listen(host: str, port: int) -> list[socket]:

@@ -6,6 +6,7 @@
 import asyncio
 import copy
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from consensual.raft.core.effects import HardState, Snapshot, Stored, Write
 from consensual.raft.core.log import Entry
 from consensual.raft.errors import StorageLocked
+from consensual.raft.interfaces import SnapshotData
 
 
 class CorrectStorage:
@@ -408,3 +410,40 @@ class LosesStagedDataInACrash(CorrectStagingStorage):
         if self.snapshot is not None and self.snapshot.data is self.staged:
             copied.snapshot = replace(self.snapshot, data=b'')
         return copied
+
+
+class CorrectStreamingStorage(CorrectStagingStorage):
+    """Storage with the methods of `SnapshotStreaming`. Each mutant breaks a rule for them."""
+
+    def load_streamed(self) -> Any:
+        return self.load()
+
+    def spool_directory(self) -> Path:
+        return Path()
+
+    def store_snapshot(self, write: Write) -> None:
+        if write.snapshot is not None:
+            self.snapshot = replace(write.snapshot, data=self.read(write.snapshot.data))
+
+    def read(self, data: Any) -> bytes:
+        return bytes(data)
+
+
+class ReadsOneChunk(CorrectStreamingStorage):
+    def read(self, data: Any) -> bytes:
+        return data[: SnapshotData.CHUNK_SIZE]
+
+
+class ReliesOnTheTemporaryFile(CorrectStreamingStorage):
+    def copy_after_crash(self) -> CorrectStorage:
+        copied = super().copy_after_crash()
+        copied.snapshot = self.snapshot and replace(self.snapshot, data=b'')
+        return copied
+
+
+class ServesOnlyTheLatestSnapshot(CorrectStreamingStorage):
+    def read(self, data: Any) -> bytes:
+        content, size = bytes(data), SnapshotData.CHUNK_SIZE
+        if isinstance(data, SnapshotData):
+            data.read_chunk = lambda number: self.snapshot.data[number * size :][:size]
+        return content

@@ -124,6 +124,9 @@ BROKEN_STORAGES: list[tuple[Any, str]] = [
     (storages.UsesAllStagedData, 'staged_data_do_not_replace_another_snapshot'),
     (storages.StagesTheFirstMegabyte, 'staged_snapshot_is_loaded_as_it_was_written'),
     (storages.LosesStagedDataInACrash, 'staged_snapshot_survives_a_crash'),
+    (storages.ReadsOneChunk, 'streamed_snapshot_is_loaded_as_it_was_written'),
+    (storages.ReliesOnTheTemporaryFile, 'streamed_snapshot_survives_a_crash'),
+    (storages.ServesOnlyTheLatestSnapshot, 'streamed_data_stay_readable_after_newer_snapshots'),
 ]
 
 
@@ -219,7 +222,7 @@ async def test_sender_is_released_in_the_task_that_has_made_it() -> None:
 
 @pytest.mark.parametrize('rule', rules_of(StorageConformance))
 async def test_correct_storage_passes_every_test(rule: str, tmp_path: Path) -> None:
-    suite = StorageSuite(storages.CorrectStagingStorage)
+    suite = StorageSuite(storages.CorrectStreamingStorage)
     suite.directory = tmp_path
     await getattr(suite, f'test_{rule}')()
 
