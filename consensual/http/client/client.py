@@ -391,8 +391,11 @@ class Client(Handle):
 
     def _resume_tracking(self) -> None:
         """Connect again for calls in cleanup code, after `asyncio.run` has cancelled all tasks."""
-        is_cancelled = self._tracking_task is not None and self._tracking_task.cancelled()
-        if is_cancelled and any(not call.future.done() for call in self._calls or ()):
+        if self._tracking_task is None or not self._tracking_task.cancelled():
+            return
+        # The request for a session has no caller whose cancellation would end it.
+        calls = (call for call in self._calls or () if call is not self._opening_call)
+        if any(not call.future.done() for call in calls):
             self._start_tracking()
 
     async def __aexit__(self, *_: object) -> None:

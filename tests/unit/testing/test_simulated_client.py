@@ -198,3 +198,18 @@ def test_declared_exception_reaches_nodes_and_a_client_that_retries() -> None:
 @pytest.mark.more
 def test_check_commands_accepts_a_declared_exception() -> None:
     check_commands(Kiosk, [('buy', 'tea')])
+
+
+def test_crash_while_a_session_is_being_opened_leaves_no_task(simulation: Simulation) -> None:
+    loops = []
+
+    async def add() -> None:
+        loops.append(asyncio.get_running_loop())
+        await client.object(Counter).add(1)
+
+    client = simulation.client()
+    simulation.isolate('c1')
+    client.call(add())
+    simulation.run(0.5)
+    client.crash()
+    assert asyncio.all_tasks(loops[0]) == set()
