@@ -59,7 +59,7 @@ def test_command_prints_a_report_and_exits_with_0() -> None:
 @pytest.mark.more
 def test_soak_runs_commands_faults_and_membership_changes(capsys: Output) -> None:
     """If the clusters did nothing, the soak would not find violations."""
-    assert main(['soak', '--from-seed', '1', '--seeds', '3', '--seconds', '5']) == 0
+    assert main(['soak', '--from-seed', '1', '--seeds', '4', '--seconds', '5']) == 0
     done = counts_in(capsys.readouterr().out)
     counted = 'steps', 'messages', 'faults', 'membership changes', 'commands acknowledged', 'reads'
     assert {name for name in counted if done[name] < 10} == set()
@@ -102,7 +102,7 @@ def test_violation_is_reported_with_commands_to_replay_and_repeat_it(
 @pytest.mark.more
 @pytest.mark.usefixtures('broken_store')
 def test_printed_command_repeats_the_run(capsys: Output, tmp_path: Path) -> None:
-    main(['soak', '--from-seed', '3', '--seconds', '5', '--traces', str(tmp_path)])
+    main(['soak', '--from-seed', '4', '--seconds', '5', '--traces', str(tmp_path)])
     output = capsys.readouterr().out
     arguments = output.splitlines()[-1].partition('consensual.testing ')[2].split()
     assert main([*arguments, '--traces', str(tmp_path)]) == 1

@@ -112,7 +112,7 @@ def test_remote_clients_notice_a_command_that_is_applied_although_reported_as_no
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The disks stall, so that all attempts time out after the leader has accepted them."""
-    stalls = [ScheduledFault(1.5, faults.StallDisk(name, 1.6)) for name in ('n1', 'n2', 'n3')]
+    stalls = [ScheduledFault(1.5, faults.StallDisk(name, 2.5)) for name in ('n1', 'n2', 'n3')]
     assert find_broken(*stalls) == set()
     monkeypatch.setattr('consensual.raft.driver.requests.commands.OutcomeUnknown', NoLeader)
     assert find_broken(*stalls) == {'refused_is_never_applied'}
