@@ -587,12 +587,12 @@ class CommandRequests(CommandSender[PendingCommand]):
     def _resolve(self, call: PendingCommand, outcome: Outcome) -> None:
         """Complete a call and its duplicates with the outcome."""
         for one in (call, *self._duplicates.pop(call.key, ())):
-            self._forget(one)
             if not one.future.done():
                 if outcome.error is None:
                     one.future.set_result(outcome.value)
                 else:
                     one.future.set_exception(outcome.error)
+            self._forget(one)  # last, so that an interruption leaves no caller waiting
 
     def abandon(self, call: PendingCommand) -> None:
         """Stop tracking a call. The command may still be applied."""
