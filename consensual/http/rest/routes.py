@@ -307,7 +307,7 @@ class Rest:
         This is no parameter of `POST /`: an earlier release would ignore it, and attach voters.
         """
         timeout = timeout_of(request, CHANGE_TIMEOUT, ATTACH_LIMIT)
-        operations, urls = self._node.operations, parse_urls(await read_json(request))
+        operations, urls = self._node.operations, parse_urls(await self._read_operation(request))
         match request.rel_url.name:
             case 'promote':
                 await operations.promote(urls, timeout=timeout)
