@@ -2,7 +2,8 @@
 
 Calls leave it in their order, with two exceptions. Urgent calls overtake those that find no room.
 A call that would not complete in time is passed over, so that it ends with a refusal instead of an
-unknown outcome.
+unknown outcome. From then on, and until all calls find room again, so is each call that has used
+half of its timeout: a shorter line is gone sooner when the overload ends.
 """
 
 from collections import OrderedDict
@@ -39,6 +40,7 @@ class Line(Generic[Call]):
         self._late: dict[Call, None] = {}  # passed over, until less time is needed
         self._most_time = -inf  # none of `_late` has more seconds left
         self._is_congested = False  # the last `take` had no room for all calls
+        self._is_shedding = False  # in this congestion, a call has run out of time
 
     def __len__(self) -> int:
         return len(self._calls) + len(self._late)
@@ -97,6 +99,7 @@ class Line(Generic[Call]):
             del calls[call]
             yield call
         self._is_congested = bool(calls)
+        self._is_shedding &= self._is_congested
 
     def _is_in_margin(self, call: Call) -> bool:
         return self._remaining_time(call) < min(MARGIN, MARGIN_SHARE * call.timeout)
@@ -104,8 +107,10 @@ class Line(Generic[Call]):
     def _check_time(self, call: Call, needed: float) -> bool:
         """Return whether a call has enough time. If not, keep it aside, or leave it to expire."""
         if self._is_congested and self._is_in_margin(call):
-            return False
+            self._is_shedding = True
         remaining = self._remaining_time(call)
+        if self._is_shedding and remaining < call.timeout / 2:
+            return False
         if remaining < needed:
             self._late[call] = None
             self._most_time = max(self._most_time, remaining)

@@ -66,6 +66,14 @@ async def test_surplus_is_refused_and_not_applied_while_a_lease_is_kept(names):
         assert await cluster['a'].execute('work', COST, timeout=0.2) == done + 1
 
 
+async def test_latency_is_normal_within_one_timeout_after_a_rush():
+    async with Workshops('a', heartbeat=1) as cluster:
+        calls = await rush(lambda: cluster['a'].execute('work', COST), 60, 8)
+        await asyncio.sleep(3)
+        await cluster['a'].execute('work', COST, timeout=2 * COST)
+        await asyncio.wait(calls)
+
+
 async def test_refusals_are_counted_and_are_a_problem_for_a_minute():
     async with Workshops('a', heartbeat=5) as cluster:
         node = cluster['a']
