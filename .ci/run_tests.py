@@ -43,6 +43,7 @@ CLUSTERS = (
     'tests/system/clients',
     'tests/system/crashes',
     'tests/system/frameworks',
+    'tests/system/manual',
     'tests/system/nemesis',
 )
 """These run clusters of processes in real time, so each test gets a CPU of its own."""

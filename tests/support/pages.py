@@ -5,6 +5,8 @@
 - A `diff` block changes a file. Its first line is `--- ` and the name of the file.
 - The commands of a `console` block are run, and their output is compared with that on the page.
 
+Indented blocks need other programs or hosts. `fragment` returns one to the test that has those.
+
 On the page, some parts of the output match other texts, too:
 
 - `…` matches any text within a line. A line that contains only `…` matches any number of lines.
@@ -20,6 +22,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from textwrap import dedent
 
 import pytest
 
@@ -90,6 +93,18 @@ def environment() -> dict[str, str]:
 def blocks(text: str) -> list[tuple[str, str]]:
     """Return the language and the text of each block of a page."""
     return BLOCK.findall(text)
+
+
+def fragments(page: str) -> list[str]:
+    """Return the indented blocks of a page, such as `operations/deploy`."""
+    prose = BLOCK.sub('', (ROOT / 'docs' / f'{page}.md').read_text(encoding='utf-8'))
+    return [dedent(block) for block in re.findall(r'\n\n((?:\n? {4}.*\n)+)', prose)]
+
+
+def fragment(page: str, beginning: str) -> str:
+    """Return the only indented block of a page that begins so."""
+    (block,) = (block for block in fragments(page) if block.startswith(beginning))
+    return block
 
 
 def commands(text: str) -> Iterator[tuple[str, str]]:

@@ -14,6 +14,7 @@ from yarl import URL
 from consensual.testing.free_ports import free_url
 from tests.integration.processes.program import Program, killed_at_the_end
 from tests.support.cluster import Cluster
+from tests.support.pages import fragment
 from tests.support.waiting import until
 from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient
 from tests.unit.etcd.served import served_store
@@ -39,12 +40,7 @@ http {{
 }}
 """
 
-HTTP = """
-proxy_pass http://node;
-proxy_http_version 1.1;
-proxy_set_header Upgrade $http_upgrade;
-proxy_set_header Connection upgrade;
-"""
+FROM_THE_MANUAL = fragment('operations/security', 'proxy_')
 
 
 @asynccontextmanager
@@ -71,17 +67,17 @@ async def proxy(folder: Path, port: int, location: str, protocol: str = '') -> A
 
 
 @pytest.mark.parametrize(
-    ('line', 'headers'),
-    [('proxy_set_header Host $http_host;', {}), ('', {'Sec-Fetch-Site': 'same-origin'})],
+    ('lines', 'headers'),
+    [(FROM_THE_MANUAL, {}), ('', {'Sec-Fetch-Site': 'same-origin'})],
     ids=['nginx passes on the host', 'the browser vouches for the origin'],
 )
 async def test_dashboard_logs_in_but_other_sites_do_not(
-    line: str, headers: dict[str, str], tmp_path: Path
+    lines: str, headers: dict[str, str], tmp_path: Path
 ) -> None:
     async with (
         Cluster('a') as cluster,
         served(cluster['a'], access=Guarded()) as node,
-        proxy(tmp_path, node.port, HTTP + line) as url,
+        proxy(tmp_path, node.port, f'proxy_pass http://node; {lines}') as url,
         ClientSession(url, cookie_jar=CookieJar(unsafe=True)) as browser,
     ):
         token = {'Authorization': 'Bearer sesame'}

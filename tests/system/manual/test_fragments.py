@@ -1,0 +1,246 @@
+"""The indented commands and configuration files of the manual, with the programs that they are for.
+
+Each test reads them from their page, and replaces hosts and directories by its own. Left out is
+what needs a package index, a Docker engine, a kubelet, or the services and users of the host.
+"""
+
+import os
+import re
+import shutil
+import signal
+import subprocess
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from textwrap import indent
+
+import pytest
+import trustme
+from psycopg.conninfo import conninfo_to_dict
+
+from consensual.testing.free_ports import free_url
+from tests.support.pages import ROOT, environment, fragment, fragments, script_folder
+
+pytestmark = pytest.mark.more
+
+TIMEOUT = 300
+"""Seconds that a script may take on a busy machine."""
+
+DEPLOY, ETCD, PATRONI = 'operations/deploy', 'operations/etcd', 'operations/patroni'
+TLS_OPTIONS = '--tls-ca ca.pem --tls-cert cert.pem --tls-key key.pem'
+
+
+def needs(*programs: str) -> pytest.MarkDecorator:
+    missing = [name for name in programs if shutil.which(name) is None]
+    return pytest.mark.skipif(bool(missing), reason=f'not installed: {", ".join(missing)}')
+
+
+def replace(text: str, replacements: Mapping[str, object]) -> str:
+    for old, new in replacements.items():
+        text = text.replace(old, str(new))
+    return text
+
+
+def run_script(folder: Path, *lines: str) -> str:
+    """Run commands that must all succeed, and end what they have started. Return their stdout."""
+    variables = environment() | {'KUBECACHEDIR': str(folder / 'cache')}
+    variables['PATH'] = f'{script_folder(folder)}{os.pathsep}{variables["PATH"]}'
+    output, errors = folder / 'stdout', folder / 'stderr'
+    command = ['bash', '-e', '-c', '\n'.join(lines)]
+    with output.open('w') as stdout, errors.open('w') as stderr:
+        shell = subprocess.Popen(
+            command, cwd=folder, env=variables, stdout=stdout, stderr=stderr, process_group=0
+        )
+    try:
+        status = shell.wait(TIMEOUT)
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(shell.pid, signal.SIGKILL)
+        shell.wait()
+    assert status == 0, output.read_text() + errors.read_text()
+    return output.read_text()
+
+
+def write_certificates(folder: Path) -> None:
+    authority = trustme.CA()
+    certificate = authority.issue_cert('127.0.0.1')
+    authority.cert_pem.write_to_path(folder / 'ca.pem')
+    certificate.cert_chain_pems[0].write_to_path(folder / 'cert.pem')
+    certificate.private_key_pem.write_to_path(folder / 'key.pem')
+
+
+def deploy(folder: Path) -> tuple[str, dict[str, object]]:
+    """Write the files of the three hosts. Return the commands that start them, and their names."""
+    hosts = {f'node-{n}.internal:8000': free_url().authority for n in (1, 2, 3)}
+    names = hosts | {'/etc/consensual': folder, '/opt/consensual/bin/': ''}
+    (start,) = re.findall(r'ExecStart=(.*)', fragment(DEPLOY, '[Unit]'))
+    lines = ['echo sesame > client.token', 'echo simsim > peer.token']
+    for number, (host, address) in enumerate(hosts.items()):
+        text = fragment(DEPLOY, 'url =').replace('node-1.internal:8000', host, 1)
+        own = {'0.0.0.0:8000': address, '/var/lib/consensual': folder / f'data{number}'}
+        (folder / f'{number}.toml').write_text(replace(text, names | own))
+        lines.append(start.replace('node.toml', f'{number}.toml') + ' &')
+    _, wait = fragment(DEPLOY, 'systemctl').splitlines()
+    return replace('\n'.join([*lines, wait, 'export CONSENSUAL_TOKEN=sesame']), names), names
+
+
+def test_script_with_a_failing_command_fails(tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match='--no-such-option'):
+        run_script(tmp_path, 'consensual status --no-such-option', 'true')
+
+
+def test_member_of_three_hosts_gets_its_state_anew(tmp_path: Path) -> None:
+    start, names = deploy(tmp_path)
+    urls = {'SOUND': 'http://node-1.internal:8000', 'WRONG': 'http://node-3.internal:8000'}
+    steps = (
+        'consensual kv put answer 42 --node SOUND',
+        fragment('operations/recovery', 'consensual detach').replace('detach', 'detach --yes'),
+        'consensual status --wait 3 --node SOUND',
+        fragment('operations/consistency', 'consensual verify'),
+        'consensual kv get answer --node WRONG',
+    )
+    assert run_script(tmp_path, start, replace('\n'.join(steps), urls | names)).endswith('\n42\n')
+
+
+def test_one_of_two_nodes_continues_and_adds_the_other(tmp_path: Path) -> None:
+    steps = (
+        'consensual serve --url SOUND --data-dir a --peers SOUND DAMAGED &',
+        'consensual serve --url DAMAGED --data-dir b --peers SOUND DAMAGED &',
+        'consensual status --wait 2 --node SOUND',
+        'consensual kv put answer 42 --node SOUND',
+        'kill -9 $!; mv b damaged',
+        'consensual serve --url DAMAGED --data-dir b &',
+        'until consensual probe --node DAMAGED; do sleep 0.2; done',
+        fragment('operations/recovery', 'consensual solo'),
+        'consensual kv get answer --node DAMAGED',
+    )
+    confirmed = {'solo': 'solo --yes', '--reset': '--reset --yes'}
+    script = replace('\n'.join(steps), {'SOUND': free_url(), 'DAMAGED': free_url()} | confirmed)
+    assert run_script(tmp_path, script).endswith('\n42\n')
+
+
+@needs('prometheus', 'promtool')
+def test_prometheus_scrapes_all_hosts(tmp_path: Path) -> None:
+    start, names = deploy(tmp_path)
+    text = fragment('operations/monitoring', 'scrape_configs') + 'global: {scrape_interval: 2s}'
+    (tmp_path / 'scrape.yml').write_text(replace(text, names | {'/etc/prometheus': tmp_path}))
+    url = free_url()
+    query = f'promtool query instant {url} "count(consensual_voters) == 3"'
+    output = run_script(
+        tmp_path,
+        start,
+        f'prometheus --config.file scrape.yml --web.listen-address {url.authority} \\',
+        '    --storage.tsdb.path samples &',
+        f'until {query} | grep "=>"; do kill -0 $!; sleep 0.5; done',
+    )
+    assert '{} => 3' in output
+
+
+@needs('systemd-analyze')
+@pytest.mark.parametrize('page', [DEPLOY, PATRONI])
+def test_systemd_accepts_the_unit(page: str, tmp_path: Path) -> None:
+    unit = re.sub(r'/opt/consensual/bin/\w+', '/bin/true', fragment(page, '[Unit]'))
+    (tmp_path / 'shown.service').write_text(unit)
+    # An unknown setting is only a warning, which names the file.
+    assert 'shown' not in run_script(tmp_path, 'systemd-analyze verify ./shown.service 2>&1')
+
+
+def test_node_finds_its_peers_by_a_lookup(tmp_path: Path) -> None:
+    """One address can have only one such node. The answer needs no DNS server."""
+    url = free_url()
+    names = {'$(hostname -i):8000': url.authority, 'NAME': url.host, '/data': 'data'}
+    start = replace(fragment('operations/membership', 'consensual serve').strip(), names)
+    wait = f'consensual status --wait 1 --node {url}'
+    output = run_script(tmp_path, start.replace('--expect 3', '--expect 1') + ' &', wait)
+    assert f'led by {url.authority}' in output
+
+
+def test_node_for_the_framework_examples_takes_orders(tmp_path: Path) -> None:
+    shutil.copy(ROOT / 'examples' / 'orders.py', tmp_path)
+    output = run_script(
+        tmp_path,
+        fragment('guides/frameworks', 'export'),
+        'consensual status --wait 1 --node $NODES',
+        'consensual call add --node $NODES',
+    )
+    assert output.endswith('\n1\n')
+
+
+@needs('etcdctl', 'curl')
+def test_json_api_reads_what_etcdctl_has_put(tmp_path: Path) -> None:
+    url = free_url()
+    example = fragment(ETCD, 'consensual serve').replace('127.0.0.1:2379', url.authority)
+    start, *calls = example.splitlines()
+    output = run_script(tmp_path, f'{start} &', f'consensual status --wait 1 --node {url}', *calls)
+    assert '"value":"cmVk"' in output
+
+
+@needs('etcd', 'etcdctl')
+@pytest.mark.parametrize('is_back', [False, True], ids=['from etcd', 'back'])
+def test_mirror_copies_keys_and_follows_changes(tmp_path: Path, *, is_back: bool) -> None:
+    etcd, peer, node = free_url(), free_url(), free_url()
+    source, destination = (node, etcd) if is_back else (etcd, node)
+    names = {'etcd-1:2379': source.authority, 'node-1:8000': destination.authority}
+    wait = f'until {replace(fragment(ETCD, "diff"), names)} do kill -0 %%; sleep 0.2; done >&2'
+    output = run_script(
+        tmp_path,
+        f'etcd --listen-client-urls {etcd} --advertise-client-urls {etcd} \\',
+        f'    --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \\',
+        f'    --initial-cluster default={peer} &',
+        f'consensual serve --url {node} --data-dir data --solo &',
+        f'until etcdctl --endpoints {etcd},{node} endpoint health; do sleep 0.2; done',
+        f'etcdctl --endpoints {source} put a before',
+        replace(fragment(ETCD, 'etcdctl').strip(), names) + ' &',
+        wait,
+        f'etcdctl --endpoints {source} put b after',
+        wait,
+        f'etcdctl --endpoints {destination} get --prefix ""',
+    )
+    assert output.endswith('a\nbefore\nb\nafter\n')
+
+
+@pytest.mark.parametrize('scheme', ['http', 'https'])
+def test_patronictl_reads_the_store(scheme: str, tmp_path: Path) -> None:
+    """`tests.system.postgresql` runs the databases."""
+    url, text, options = free_url().with_scheme(scheme), fragment(PATRONI, 'scope'), ''
+    if scheme == 'https':
+        write_certificates(tmp_path)
+        text = text.replace('etcd3:\n', 'etcd3:\n' + indent(fragment(PATRONI, 'protocol'), '  '))
+        options = TLS_OPTIONS
+    text = re.sub(r'db-\d\.internal:8000', url.authority, text)
+    (tmp_path / 'patroni.yml').write_text(text.replace('/etc/consensual', str(tmp_path)))
+    output = run_script(
+        tmp_path,
+        'export CONSENSUAL_TOKEN=CLIENT-TOKEN',
+        f'consensual serve --url {url} --data-dir data --solo {options} &',
+        f'consensual status --wait 1 --node {url} {options}',
+        f'consensual kv put /service/orders/initialize 4711 --node {url} {options}',
+        fragment(PATRONI, 'export').replace('/etc/', ''),
+    )
+    assert 'Cluster: orders (4711)' in output
+
+
+def test_libpq_finds_all_hosts_in_the_url_for_applications() -> None:
+    options = conninfo_to_dict(fragment(PATRONI, 'postgresql:').strip())
+    assert (options['host'].count(','), options['target_session_attrs']) == (2, 'read-write')
+
+
+@needs('kube-apiserver', 'kube-controller-manager', 'kube-scheduler', 'kubectl', 'openssl')
+@pytest.mark.parametrize('scheme', ['http', 'https'])
+def test_kubernetes_goes_on_without_a_node_and_accepts_our_manifest(
+    scheme: str, tmp_path: Path
+) -> None:
+    *steps, stop, tls = fragments('operations/kubernetes-datastore')
+    script = ''.join(steps)
+    if scheme == 'https':
+        write_certificates(tmp_path)
+        names = {f'{host}.example:8000': f'127.0.0.1:1750{n}' for n, host in enumerate('abc', 1)}
+        tls = replace(tls, names | {'api-server.pem': 'cert.pem', 'api-server.key': 'key.pem'})
+        script = re.sub(r'--etcd-servers=\S+', ' '.join(tls.split()), script)
+        script = re.sub(r'consensual \w+', rf'\g<0> {TLS_OPTIONS}', script)
+        script = script.replace('http:', 'https:')
+    shutil.copytree(ROOT / 'deploy', tmp_path / 'deploy')
+    apply, _, _ = fragment('operations/kubernetes', 'kubectl create').partition('kubectl rollout')
+    output = run_script(tmp_path, script, apply, stop)
+    assert output.count('deployment.apps/shop condition met') == 2
+    assert 'statefulset.apps/consensual created' in output
