@@ -318,7 +318,7 @@ async def solo(client: RestClient, options: argparse.Namespace) -> int:
     if other_members:
         warning = (
             f'{node} is in a cluster with {printable(" ".join(other_members))}. After solo, it is '
-            'in a new cluster with its own replica of the state, and the others may continue '
+            'in a new cluster with its own copy of the state, and the others may continue '
             'without it. Do this only if a majority of the members is lost for good, and on only '
             'one survivor.'
         )

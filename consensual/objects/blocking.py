@@ -132,7 +132,7 @@ class BlockingCluster(BlockingHandle, Generic[S]):
         self._thread.run(self._cluster.ready())
 
     def verify(self) -> 'Verification':
-        """Compare all nodes' replicas of the object; see `Cluster.verify`."""
+        """Compare all nodes' copies of the object; see `Cluster.verify`."""
         return self._thread.run(self._cluster.verify())
 
     def problems(self) -> 'list[Problem]':

@@ -60,7 +60,7 @@ def command(
     """Decorate a method that changes a replicated object.
 
     When the method is awaited, every node of the cluster runs it. All nodes run the same commands
-    in the same order, and the method must be deterministic: see docs/guides/state-machine.md. The
+    in the same order, and the method must be deterministic: see docs/concepts/determinism.md. The
     caller gets the result that its own node computed.
 
     Arguments and results are converted to JSON by their annotations. Each node has its own copy.

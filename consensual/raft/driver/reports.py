@@ -168,7 +168,7 @@ class Verification(Struct, frozen=True):
         if not self.agreeing:
             return f'{cause} Then choose one replica, and restore it on all members: see {_GUIDE}'
         return (
-            f'{cause} Then replace the replica of {_join(self.differing)}, one member after the '
+            f'{cause} Then replace the data of {_join(self.differing)}, one member after the '
             f'other, and never one of the majority: see {_GUIDE}'
         )
 
