@@ -2,14 +2,16 @@
 
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
+from consensual import InvalidParameters, command, direct
 from consensual.testing import Network, SimulatedNode, Simulation
 from consensual.testing.invariants import command_invariants, raft_invariants
 from consensual.testing.simulation.disk import Disk
-from tests.support.pages import BLOCK, ROOT, follow, processes_ended, run
+from tests.support.pages import BLOCK, ROOT, follow, fragment, processes_ended, run
 
 DOCS = ROOT / 'docs'
 TUTORIAL = DOCS / 'tutorial' / 'testing.md'
@@ -100,3 +102,25 @@ def test_no_python_is_indented_where_no_test_would_run_it() -> None:
 def test_excerpt_that_differs_from_its_program_fails(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match='total -= 1'):
         follow('```python\n# from examples/orders.py\nself.total -= 1\n```', tmp_path)
+
+
+@dataclass
+class Item:
+    price: float
+
+
+@dataclass
+class Order:
+    items: list[Item]
+
+
+class Shop:
+    @command
+    def add(self, order: Order) -> None:
+        """Accept any order that fits its annotation."""
+
+
+def test_page_on_types_shows_the_error_for_an_argument_that_does_not_fit() -> None:
+    with pytest.raises(InvalidParameters) as refusal:
+        direct(Shop().add)(Order([Item(1.0), Item(2.0), Item('3')]))
+    assert f'{refusal.value}\n' == fragment('guides/types', 'invalid')
