@@ -126,7 +126,10 @@ def _peers_yet_to_start(state: State) -> list[NodeId]:
         return []
     running = discovery.replies.keys() | discovery.wrong_ids.keys()
     silent = [node_id for node_id in _others(state) if node_id not in running]
-    return silent if state.obstacles == [_obstacle(state, node_id) for node_id in silent] else []
+    harmless = [_obstacle(state, node_id) for node_id in silent]
+    if joins_as_replica(state):  # without those peers, there is no cluster to join
+        harmless.insert(0, _obstacle_of_list(state))
+    return silent if state.obstacles == harmless else []
 
 
 def handle_peers_found(state: State, peers: tuple[Address, ...]) -> None:

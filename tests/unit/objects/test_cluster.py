@@ -367,3 +367,18 @@ async def test_healthy_first_start_warns_once_of_each_node_that_waits(
     first, second, third = order
     others = ', '.join(sorted([second, third]))
     assert warnings == [f'{first} waits for {others}', f'{second} waits for {third}']
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_replica_that_starts_first_names_its_peers_and_only_later_the_causes(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    replica = Cluster('memory://r', peers=PEERS, data=None, voter=False)
+    await replica.start()
+    await asyncio.sleep(25)
+    early = caplog.messages
+    await asyncio.sleep(10)
+    await replica.stop()
+    assert early == ['r waits for a, b, c']
+    assert 'a does not reply' in caplog.text
