@@ -71,5 +71,7 @@ async def digest_of_backup(path: Path) -> str:
 
 
 def _digest_of(machine: KeyValueStore) -> str:
-    # Without the time of the latest command, because a new leader may send the command `expire`.
-    return compute_digest(encode_in_batches({**machine.snapshot(), 'time': 0}))
+    # A new leader may send the command `expire`, which records its time and the downtime before it.
+    state = {**machine.snapshot(), 'time': 0}
+    state.pop('downtime', None)
+    return compute_digest(encode_in_batches(state))
