@@ -181,7 +181,8 @@ def test_mirror_copies_keys_and_follows_changes(tmp_path: Path, *, is_back: bool
     etcd, peer, node = free_url(), free_url(), free_url()
     source, destination = (node, etcd) if is_back else (etcd, node)
     names = {'etcd-1:2379': source.authority, 'node-1:8000': destination.authority}
-    wait = f'until {replace(fragment(ETCD, "diff"), names)} do kill -0 %%; sleep 0.2; done >&2'
+    compare = replace(fragment(ETCD, 'diff'), names)
+    wait = f'until {compare} do kill -0 $mirror; sleep 0.2; done >&2'
     output = run_script(
         tmp_path,
         f'etcd --listen-client-urls {etcd} --advertise-client-urls {etcd} \\',
@@ -190,7 +191,7 @@ def test_mirror_copies_keys_and_follows_changes(tmp_path: Path, *, is_back: bool
         f'consensual serve --url {node} --data-dir data --solo &',
         f'until etcdctl --endpoints {etcd},{node} endpoint health; do sleep 0.2; done',
         f'etcdctl --endpoints {source} put a before',
-        replace(fragment(ETCD, 'etcdctl').strip(), names) + ' &',
+        replace(fragment(ETCD, 'etcdctl').strip(), names) + ' & mirror=$!',
         wait,
         f'etcdctl --endpoints {source} put b after',
         wait,
