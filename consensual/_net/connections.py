@@ -80,14 +80,17 @@ class AcceptedConnections:
     @web.middleware
     async def _handle(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle a request, then count the bytes after its body as headers of the next request."""
+        protocol = request.protocol
+        if not isinstance(protocol, HTTPProtocol):
+            return await handler(request)
+        protocol.end_headers()  # they may have arrived before the previous request had ended
         try:
             return await handler(request)
         finally:
-            if isinstance(request.protocol, HTTPProtocol):
-                if request.content.is_eof():
-                    request.protocol.expect_headers()
-                else:  # what arrives next is still the body, which aiohttp reads and drops
-                    request.content.on_eof(request.protocol.expect_headers)
+            if request.content.is_eof():
+                protocol.expect_headers()
+            else:  # what arrives next is still the body, which aiohttp reads and drops
+                request.content.on_eof(protocol.expect_headers)
 
     def count(self, protocol: 'HTTPProtocol', size: int) -> None:
         """Count `size` bytes of unfinished headers. Close connections above `HEADERS_LIMIT`."""
@@ -129,6 +132,11 @@ class HTTPProtocol(web.RequestHandler):
         self._expects_headers = True
         self._last_bytes = b''
 
+    def end_headers(self) -> None:
+        """Stop counting, because the headers are complete."""
+        self._expects_headers = False
+        self._connections.forget(self)
+
     def connection_made(self, transport: BaseTransport) -> None:
         """Start to receive."""
         super().connection_made(transport)
@@ -136,12 +144,13 @@ class HTTPProtocol(web.RequestHandler):
 
     def data_received(self, data: bytes) -> None:
         """Handle the requests that are complete with this data."""
+        are_headers = self._expects_headers  # before parsing, which can end a body
         super().data_received(data)
-        if self._expects_headers:
-            received = self._last_bytes + data
+        if are_headers:
+            # Empty lines before a request are ignored (RFC 9112 §2.2).
+            received = self._last_bytes + data if self._last_bytes else data.lstrip(b'\r\n')
             if END_OF_HEADERS in received:
-                self._expects_headers = False
-                self._connections.forget(self)
+                self.end_headers()
             else:
                 self._last_bytes = received[1 - len(END_OF_HEADERS) :]
                 self._connections.count(self, len(data))

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestClient, TestServer
+from yarl import URL
 
 from consensual._net import connections as accepted_connections
 from consensual._net.connections import LOSS_TIMEOUT
@@ -97,6 +98,51 @@ async def test_connections_with_many_unfinished_headers_are_closed(
                 node.url, headers={'x': 'x' * 8000, 'y': 'y' * 8000}, data='z' * 200_000
             ) as response:
                 assert response.status == 404
+
+
+def post(length: int) -> bytes:
+    return b'POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n' % length
+
+
+@pytest.mark.parametrize(
+    'writes',
+    [
+        pytest.param([post(5000), b'z' * 5000], id='after its response'),
+        pytest.param([post(0) + post(5000), b'z' * 5000], id='of a pipelined request'),
+        pytest.param([post(0) + post(500_000), b'z' * 500_000], id='in several reads'),
+    ],
+)
+async def test_body_is_not_counted_as_headers(
+    monkeypatch: pytest.MonkeyPatch, writes: list[bytes]
+) -> None:
+    monkeypatch.setattr(accepted_connections, 'HEADERS_LIMIT', 1000)
+    async with listening() as node, tcp_connection_to(node.url) as connection:
+        for data in [*writes, post(0)]:
+            connection.writer.write(data)
+            for _ in range(data.count(b'POST')):
+                assert 'HTTP/1.1 404' in (await connection.receive_http()).line
+            await wait_for_a_round_trip(node.url)
+
+
+@pytest.mark.parametrize('length', [0, 5], ids=['before the request', 'in the previous body'])
+async def test_empty_line_elsewhere_does_not_end_the_headers(
+    monkeypatch: pytest.MonkeyPatch, length: int
+) -> None:
+    monkeypatch.setattr(accepted_connections, 'HEADERS_LIMIT', 1000)
+    async with asyncio.timeout(60), listening() as node, tcp_connection_to(node.url) as connection:
+        connection.writer.write(post(length))
+        await connection.receive_http()
+        connection.writer.write(b'z\r\n\r\n' if length else b'\r\n\r\n')
+        await wait_for_a_round_trip(node.url)
+        connection.writer.write(b'GET / HTTP/1.1\r\nx: ' + b'x' * 2000)
+        assert b'HTTP' not in await connection.reader.read()  # closed without a further response
+
+
+async def wait_for_a_round_trip(url: URL) -> None:
+    """Make a request on a new connection, so that the node reads what was sent on the others."""
+    async with tcp_connection_to(url) as connection:
+        connection.writer.write(post(0))
+        await connection.receive_http()
 
 
 class CountedProtocol:
