@@ -41,6 +41,7 @@ from tests.system.network import namespaces
 
 pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]
 SCRIPT = '<img src=x onerror="document.title = 1">'
+IS_LOGIN_SHOWN = 'return document.getElementById("login")?.checkVisibility()'
 TIMEOUT = 240
 """Seconds that a test may take."""
 
@@ -116,7 +117,8 @@ async def test_page_asks_for_the_token_and_shows_scripts_as_text(
                 set_screen(browser, *size, color_scheme=scheme, reduced_motion='reduce')
                 assert browser.execute_script(FIND_LAYOUT_PROBLEMS) == [], (size, scheme)
         browser.find_element(By.ID, 'log-out').click()
-        await until(lambda: browser.find_element(By.ID, 'login').is_displayed())
+        # The page reloads, so an element that one call has found may be gone in the next.
+        await until(lambda: browser.execute_script(IS_LOGIN_SHOWN))
         await asyncio.to_thread(browser.get, 'about:blank')
         browser.get_log('browser')
 
