@@ -71,9 +71,9 @@ class NodeHandle(Handle, Generic[S]):
         preparation.result()
 
     async def verify(self) -> 'raft.Verification':
-        """Compare all nodes' replicas of the object at one moment; return which nodes differ.
+        """Compare all nodes' copies of the object at one moment; return which nodes differ.
 
-        Replicas differ if a command is not deterministic. Waits until the cluster is ready. Raises
+        They differ if a command is not deterministic. Waits until the cluster is ready. Raises
         the errors of `Node.verify`.
         """
         await self.ready()
@@ -127,7 +127,7 @@ class Cluster(NodeHandle[S]):
         new cluster starts with the backup.
     voter: False for a replica: a process that has the whole object, but counts for no majority.
         Its `peers` need only name voters. With `data=None`, it leaves the cluster when it stops.
-    verify_every: seconds between two comparisons of the replicas, made by the leader; see `verify`.
+    verify_every: seconds between two comparisons of the nodes, made by the leader; see `verify`.
         Default: a day, and a few times after the start while the object is small. Without
         `may_fork`, the daily comparison skips a large object. With `math.inf`, they are never
         compared in this way.

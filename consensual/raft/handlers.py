@@ -304,7 +304,7 @@ def missing_handler(index: int, action: str) -> UnknownAction:
     """Return the error that stops a node without a handler for a committed command."""
     return UnknownAction(
         f'the node stopped at log entry {index}, because it has no handler for the command '
-        f'{action!r}, and skipping it would make the replicas differ. Start it again '
+        f'{action!r}, and skipping it would make the nodes differ. Start it again '
         'with all the command handlers that the other members have'
     )
 

@@ -29,7 +29,7 @@ MAX_TIMERS = 100
 
 
 class CopiesDiffer(AssertionError):
-    """A command does not do the same on every node, or after a restart: the replicas differ."""
+    """A command does not do the same on every node, or after a restart: the nodes differ."""
 
     __module__ = 'consensual.testing'
 
@@ -39,9 +39,9 @@ def check_commands(
 ) -> None:
     """Check that the commands of a replicated object do the same on each node, and after a restart.
 
-    The calls are made on two replicas of the object. The first one never stops. The second is
+    The calls are made on two copies of the object. The first one never stops. The second is
     restored from a snapshot after each call, in a process that seems to run on another host, 20
-    years later. Then both replicas get all calls again, to show what the first ones have left in
+    years later. Then both copies get all calls again, to show what the first ones have left in
     variables and caches outside of the state. Data that commands keep in a `cached_property` is
     found even if no call reads it.
 
