@@ -6,7 +6,6 @@ unix://n1/run/n1.sock is node n1 at /run/n1.sock. The folder's permissions contr
 import asyncio
 import json
 from contextlib import closing, suppress
-from typing import Any
 
 from yarl import URL
 
@@ -24,7 +23,7 @@ async def call(path: str, request: bytes) -> bytes:
 class UnixSender(raft.Sender):
     urls = ()  # the node assigns the URLs of its peers
 
-    async def send(self, *, kind: raft.MessageKind, message: Any, url: URL) -> Any:
+    async def send(self, *, kind: raft.MessageKind, message: object, url: URL) -> object:
         if url not in self.urls:
             raise raft.ReceiverUnavailable(f'{url} is not a known peer')
         try:
@@ -55,5 +54,6 @@ class UnixReceiver(raft.Receiver):
     async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(raft.ConsensualError, OSError, ValueError):  # no reply
             kind, message = json.loads(await reader.read())
-            reply = await self._node.receive(kind=raft.MessageKind(kind), message=message)
-            writer.write(json.dumps(reply).encode())
+            if self.is_running:  # closing the server leaves its connections open
+                reply = await self._node.receive(kind=raft.MessageKind(kind), message=message)
+                writer.write(json.dumps(reply).encode())
