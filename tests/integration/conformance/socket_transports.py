@@ -16,6 +16,7 @@ from yarl import URL
 
 from consensual import raft
 from consensual.raft.interfaces import Endpoint
+from tests.support.servers import stop_accepting
 
 LIMIT = 1 << 24
 """Bytes of the longest line that can be received."""
@@ -140,6 +141,7 @@ class SocketReceiver(raft.Receiver):
 
     async def stop(self) -> None:
         if self.server is not None:
+            await stop_accepting(self.server.sockets)
             self.server.close()
         for writer in self.writers:
             writer.close()

@@ -1,7 +1,11 @@
 """The suite for transports finds typical mistakes in transports over TCP."""
 
+import asyncio
+import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,6 +13,7 @@ from yarl import URL
 
 from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import TransportConformance
+from consensual.testing.free_ports import free_url
 from tests.integration.conformance import socket_transports as transports
 
 
@@ -42,3 +47,20 @@ async def test_suite_names_the_mistake(broken: Any, rule: str, message: str) -> 
         suite.receiver = broken
     with pytest.raises(AssertionError, match=message):
         await getattr(suite, f'test_{rule}')()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize('steps', range(8))
+async def test_stop_closes_a_connection_at_every_step_of_accepting_it(steps: int) -> None:
+    """A leaked socket would fail whichever test is running when it is garbage collected."""
+    url = free_url()
+    receiver = transports.SocketReceiver(SimpleNamespace(url=url))
+    await receiver.start()
+    with socket.create_connection((url.host, url.port)) as client:
+        client.setblocking(False)
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        await receiver.stop()
+        with suppress(ConnectionResetError):  # it was not accepted yet
+            async with asyncio.timeout(TestSocketTransport.patience):
+                assert await asyncio.get_running_loop().sock_recv(client, 1) == b''

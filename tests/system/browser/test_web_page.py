@@ -175,8 +175,8 @@ async def test_page_shows_how_much_of_a_snapshot_a_new_node_has_received(
     new = Process(url, tmp_path / 'new', flags=['--bind', f'127.0.0.1:{bound.port}'])
     async with (
         asyncio.timeout(TIMEOUT),
+        running_relays([relay]),  # ends after the nodes, which keep connecting to it
         local_cluster(3, tmp_path) as cluster,
-        running_relays([relay]),
     ):
         for number in range(LARGE_STATE // len(LARGE_VALUE)):
             body = {'key': f'{number:02}', 'value': LARGE_VALUE}

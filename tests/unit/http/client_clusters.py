@@ -5,6 +5,7 @@ Each node has its own port for clients. The port can be closed and opened again 
 
 import asyncio
 import re
+import socket
 from collections import Counter
 from typing import Any, Self
 
@@ -19,6 +20,7 @@ from consensual.raft.errors import NoLeader, OutcomeUnknown
 from consensual.testing.free_ports import free_url
 from tests.support.cluster import Network
 from tests.support.ledger import Ledger
+from tests.support.servers import stop_accepting
 from tests.support.storages import FaultyStorage
 from tests.support.tasks import running_tasks
 from tests.support.waiting import until
@@ -52,17 +54,19 @@ class ServedNode:
 
     async def open(self) -> None:
         """Open the port for clients."""
+        self._listener = socket.create_server(('127.0.0.1', self.url.port))
         app = web.Application()
         self.server = ClientServer(self.node, self.access)
         self.server.install(app)
         self.runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
         await self.runner.setup()
-        await web.TCPSite(self.runner, '127.0.0.1', self.url.port, reuse_address=True).start()
+        await web.SockSite(self.runner, self._listener).start()
 
     async def close(self) -> None:
         """Close the port and all connections of clients. The node goes on running."""
         runner, self.runner = self.runner, None
         if runner is not None:
+            await stop_accepting([self._listener])
             await runner.cleanup()
 
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from yarl import URL
 
 from consensual.testing.free_ports import free_url
+from tests.support.servers import stop_accepting
 
 HEAD = Struct('>IQb')  # size, number and kind
 REPLY, FAILURE, PING, PONG, CLOSE, PART = 0, -1, -2, -3, -4, -5
@@ -165,6 +166,7 @@ async def fake_server(
     try:
         yield url
     finally:
+        await stop_accepting(server.sockets)
         server.close()
         for task in tasks:
             task.cancel()
