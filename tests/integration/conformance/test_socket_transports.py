@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -49,6 +50,7 @@ async def test_suite_names_the_mistake(broken: Any, rule: str, message: str) -> 
         await getattr(suite, f'test_{rule}')()
 
 
+@pytest.mark.skipif(sys.platform == 'win32', reason='remove_reader is needed')
 @pytest.mark.asyncio
 @pytest.mark.parametrize('steps', range(8))
 async def test_stop_closes_a_connection_at_every_step_of_accepting_it(steps: int) -> None:

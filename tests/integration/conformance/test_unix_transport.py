@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import sys
 from contextlib import closing
 from runpy import run_path
 from tempfile import TemporaryDirectory
@@ -13,6 +14,7 @@ from consensual.testing.conformance.transport.harness import KIND, FakeNode, ech
 from tests.support.pages import ROOT
 
 
+@pytest.mark.skipif(sys.platform == 'win32', reason='Unix sockets are needed')
 @pytest.mark.asyncio
 async def test_message_that_ends_after_stop_does_not_reach_the_node() -> None:
     example = run_path(str(ROOT / 'examples' / 'unix_transport.py'))
