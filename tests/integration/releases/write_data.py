@@ -7,6 +7,7 @@ import asyncio
 import json
 import subprocess
 import sys
+from enum import EnumType
 from pathlib import Path
 from shutil import copytree, rmtree
 from types import UnionType
@@ -109,6 +110,8 @@ def make_example(type_: Any, name: str = 'text') -> Any:
     origin, parts = get_origin(type_), get_args(type_)
     if isinstance(type_, type) and issubclass(type_, Struct):
         return type_(*(make_example(field.type, field.name) for field in fields(type_)))
+    if isinstance(type_, EnumType):
+        return max(type_)
     if origin in (Annotated, Union, UnionType):
         return make_example(parts[0])
     if origin in (list, tuple):

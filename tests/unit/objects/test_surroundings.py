@@ -14,7 +14,7 @@ from yarl import URL
 from consensual.objects import Cluster, command, query
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import Preparation
-from consensual.raft import Node, communication
+from consensual.raft import RELEASE, Node, communication
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import ProcessorFailed
 from consensual.raft.schema.compatibility import activate_schema
@@ -105,7 +105,7 @@ async def test_upgrade_to_protocol_3_keeps_the_decimal_context(
         async with node:
             await Preparation(node, machine, timeout=5).begin()
             before = await node.execute('split', {'among': 3})
-            assert await node.operations.upgrade() == 'consensual 4'
+            assert await node.operations.upgrade() == f'consensual {RELEASE}'
             after = await node.execute('split', {'among': 3})
     assert (before.count('3'), after.count('3')) == digits
 

@@ -10,7 +10,7 @@ from typing import Any, Self
 import pytest
 
 from consensual.http.rest.routes import why_not_ready
-from consensual.raft import MessageKind, Node
+from consensual.raft import RELEASE, MessageKind, Node
 from consensual.raft.driver.background.divergence import PAUSE
 from consensual.raft.errors import InvariantViolated, OutcomeUnknown, Overloaded, ProcessorFailed
 from tests.support.cluster import HEARTBEAT, Cluster, cut, delay_reply, join
@@ -470,7 +470,7 @@ async def test_command_that_ends_during_a_stop_starts_no_comparison() -> None:
     """Its outcome would start the task that writes checksums, which would outlive the node."""
     tasks = asyncio.all_tasks()
     async with Cluster('ab', processors={'wait': asyncio.sleep}) as cluster:
-        await cluster.until(lambda: 'consensual 4' in cluster['a'].status.in_use)
+        await cluster.until(lambda: f'consensual {RELEASE}' in cluster['a'].status.in_use)
         await asyncio.sleep(10)  # until earlier outcomes are compared
         command = asyncio.create_task(cluster['a'].enqueue('wait', 5))
         await asyncio.sleep(1)
