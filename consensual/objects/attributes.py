@@ -27,7 +27,6 @@ from consensual._parts import (
     is_model,
     is_part,
 )
-from consensual.objects.active_schema import Downgrade
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.capture import StateCopier
 from consensual.objects.codec.comparison import Comparison
@@ -41,8 +40,9 @@ from consensual.objects.codec.inspection import attributes_of, is_cached, seal, 
 from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.decimal_context import FindContext, run_in
 from consensual.objects.parts import ReplicatedPart
-from consensual.objects.ready_parts import settings_of
-from consensual.objects.schema import STANDS_FOR, Attribute
+from consensual.objects.upgrades.active_schema import Downgrade
+from consensual.objects.upgrades.ready_parts import settings_of
+from consensual.objects.upgrades.schema import STANDS_FOR, Attribute
 from consensual.raft import SupportsSnapshot
 from consensual.raft.chunks import Batches, Divided, join
 from consensual.raft.parameters import check_round_trip

@@ -20,8 +20,6 @@ from consensual._host.scheduling import finish
 from consensual._parts import MARK, class_of
 from consensual.machines import Lock
 from consensual.machines.kv.quota import SET_QUOTA
-from consensual.objects.active_schema import ActiveSchema, Downgrade, find_active_schema
-from consensual.objects.announcements import Programs
 from consensual.objects.attributes import Attributes, NoState, divide
 from consensual.objects.codec.comparison import Comparison
 from consensual.objects.codec.rules import INITIAL, LEGACY, MARKED_INITIAL, Rules, rules_of
@@ -37,7 +35,9 @@ from consensual.objects.monitoring import Monitor
 from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.quota import ObjectQuota, marking_refusals
-from consensual.objects.schema import describe
+from consensual.objects.upgrades.active_schema import ActiveSchema, Downgrade, find_active_schema
+from consensual.objects.upgrades.announcements import Programs
+from consensual.objects.upgrades.schema import describe
 from consensual.raft import CommandHandler, Processor
 from consensual.raft.built_in import AT_LEASE_END, HAS_ROOM
 from consensual.raft.calls.waiting import CONDITIONAL

@@ -22,8 +22,8 @@ from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.inspection import seal
 from consensual.objects.codec.rules import CURRENT, LEGACY, PLAIN_RESULTS, Rules
 from consensual.objects.exceptions import DeclaredExceptions, Raises
-from consensual.objects.older_nodes import ArgumentFields
 from consensual.objects.parts import ReplicatedPart
+from consensual.objects.upgrades.older_nodes import ArgumentFields
 from consensual.raft import Lease
 from consensual.raft.errors import InvalidParameters, NodeStopped, ProcessorFailed
 from consensual.raft.handlers import current_handler

@@ -6,7 +6,7 @@ from weakref import WeakValueDictionary
 
 from consensual._parts import MARK, class_of, find_method
 from consensual.objects.codec.inspection import set_field
-from consensual.objects.ready_parts import protocol_of_command
+from consensual.objects.upgrades.ready_parts import protocol_of_command
 
 if TYPE_CHECKING:
     from consensual._handles.methods import Caller

@@ -9,8 +9,8 @@ from asyncio import Task, get_running_loop, sleep, wait
 from asyncio import timeout as time_limit
 from contextlib import suppress
 
-from consensual.objects.announcements import LACKS
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
+from consensual.objects.upgrades.announcements import LACKS
 from consensual.raft import Node
 from consensual.raft.errors import (
     ClusterError,

@@ -14,11 +14,11 @@ from msgspec import Meta, json
 
 from consensual._parts import annotations_of
 from consensual.machines.kv.quota import QuotaExceeded
-from consensual.objects.active_schema import ActiveSchema, Downgrade
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.forms import decode, encode
 from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.parts import ReplicatedPart
+from consensual.objects.upgrades.active_schema import ActiveSchema, Downgrade
 from consensual.raft.built_in import BEYOND_QUOTA
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler, current_handler, processor_failed

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from consensual._parts import has_methods
-from consensual.objects.active_schema import find_active_schema
 from consensual.objects.decimal_context import describe_context
 from consensual.objects.machine import MethodMachine, ObjectMachine, State
+from consensual.objects.upgrades.active_schema import find_active_schema
 from consensual.raft.records import Program
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from consensual.objects.ready_parts import NAMES
+from consensual.objects.upgrades.ready_parts import NAMES
 from consensual.raft import RELEASE
 from tests.integration.releases.history import ROOT, check_out, copy_present, run_with
 from tests.integration.releases.inventory import read_releases

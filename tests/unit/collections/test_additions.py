@@ -10,7 +10,7 @@ import pytest
 
 from consensual import collections, command
 from consensual._parts import find_method
-from consensual.objects.ready_parts import NAMES, PACKAGE
+from consensual.objects.upgrades.ready_parts import NAMES, PACKAGE
 from consensual.raft import RELEASE
 from consensual.raft.errors import NotInUse, ProgramOutdated
 from tests.unit.objects.clusters import one_node, use_protocol

@@ -29,7 +29,7 @@ from consensual.objects.codec.records import Record as RecordForm
 from consensual.objects.codec.rules import LEGACY
 from consensual.objects.codec.scalars import EnumLiteral, Leaf
 from consensual.objects.codec.unions import Tagged, Union
-from consensual.objects.ready_parts import (
+from consensual.objects.upgrades.ready_parts import (
     protocol_of_command,
     protocol_of_field,
     protocol_of_parameter,
