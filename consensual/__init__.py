@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     # Not in `__all__`, because `import *` must work without aiohttp.
     from consensual.http import BlockingClient as BlockingClient
     from consensual.http import Client as Client
+    from consensual.http.client import ClientClosed as ClientClosed
+    from consensual.machines import QuotaExceeded
     from consensual.objects import (
         BlockingCluster,
         Cluster,
@@ -55,6 +57,7 @@ if TYPE_CHECKING:
         BlockingBulkCall,
         BulkCall,
         CommandOutcome,
+        Context,
         Lease,
         Node,
         PreparedCommand,
@@ -116,6 +119,7 @@ __all__ = [
     'BulkCall',
     'Cluster',
     'CommandOutcome',
+    'Context',
     'Conversion',
     'Lease',
     'Node',
@@ -165,6 +169,7 @@ __all__ = [
     'Overloaded',
     'ProcessorFailed',
     'ProgramOutdated',
+    'QuotaExceeded',
     'ReceiverUnavailable',
     'SessionLost',
     'SnapshotFailed',
@@ -197,6 +202,9 @@ if not TYPE_CHECKING:
             'BlockingClient': 'consensual.http',
             'BlockingCluster': 'consensual.objects.blocking',
             'Client': 'consensual.http',
+            'ClientClosed': 'consensual.http.client',
+            'Context': 'consensual.raft.interfaces',
+            'QuotaExceeded': 'consensual.machines',
             'Cluster': 'consensual.objects.cluster',
             'Conversion': 'consensual.objects.codec.conversions',
             'Lease': 'consensual.raft.interfaces',

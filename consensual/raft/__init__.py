@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from consensual.raft.core.versions import RELEASE
     from consensual.raft.driver.metrics import NodeMetrics, PeerMetrics
     from consensual.raft.driver.operations import Operations
-    from consensual.raft.driver.problems import Gauge, Problem
     from consensual.raft.driver.reports import MemberReport, Unverified, Verification
     from consensual.raft.driver.requests.commands import PendingCommand
     from consensual.raft.driver.requests.rounds import PendingRound
@@ -42,6 +41,7 @@ if TYPE_CHECKING:
         unshared,
     )
     from consensual.raft.node import Node
+    from consensual.raft.overview import Gauge, Problem
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
@@ -55,7 +55,7 @@ else:
             'Endpoint': 'consensual.raft.interfaces',
             'Entry': 'consensual.raft.core.log',
             'Expiring': 'consensual.raft.interfaces',
-            'Gauge': 'consensual.raft.driver.problems',
+            'Gauge': 'consensual.raft.overview',
             'HardState': 'consensual.raft.core.effects',
             'Lease': 'consensual.raft.interfaces',
             'MemberReport': 'consensual.raft.driver.reports',
@@ -69,7 +69,7 @@ else:
             'PendingCommand': 'consensual.raft.driver.requests.commands',
             'PendingRound': 'consensual.raft.driver.requests.rounds',
             'PreparedCommand': 'consensual.raft.calls.bulk',
-            'Problem': 'consensual.raft.driver.problems',
+            'Problem': 'consensual.raft.overview',
             'Processor': 'consensual.raft.interfaces',
             'RELEASE': 'consensual.raft.core.versions',
             'Receiver': 'consensual.raft.interfaces',

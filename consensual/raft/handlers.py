@@ -18,7 +18,7 @@ from consensual.raft.built_in import ADDED_COMMANDS, AT_LEASE_END, URGENT_COMMAN
 from consensual.raft.built_in import PREFIX as BUILT_IN
 from consensual.raft.calls.waiting import CONDITIONAL, apply_if
 from consensual.raft.core.log import Entry
-from consensual.raft.core.versions import Program
+from consensual.raft.core.versions import Program, protocol_version_in
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
@@ -404,6 +404,11 @@ class HandlerCall:
         self.entry: Entry | None = None
         self.changes: frozenset[str] = frozenset()
         self.downtime = 0.0
+
+    @property
+    def protocol_version(self) -> int:
+        """See `Context.protocol_version`."""
+        return protocol_version_in(self.changes)
 
     def context(self) -> Context:
         """Return the `Context` of the command. Raises `RuntimeError` if none is being applied."""

@@ -18,11 +18,11 @@ from consensual.raft.core.effects import Stored, Write
 from consensual.raft.core.epochs import first_number
 from consensual.raft.core.messages import PROTOCOL_VERSION, MessageKind
 from consensual.raft.core.snapshot_data import SnapshotData
+from consensual.raft.core.versions import protocol_version_in
 from consensual.raft.errors import ConsensualError, StorageError
-from consensual.raft.overview import Metric, Overview, Table
+from consensual.raft.overview import Metric, Overview, Problem, Table
 
 if TYPE_CHECKING:
-    from consensual.raft.driver.problems import Problem
     from consensual.raft.handlers import HandlerCall
     from consensual.raft.schedule.scheduler import Scheduler
 
@@ -71,6 +71,11 @@ class Context(Struct, frozen=True):
     time: float
     changes: frozenset[str] = frozenset()
     downtime: float = 0.0
+
+    @property
+    def protocol_version(self) -> int:
+        """The protocol version that is active at this entry, whichever release applies it."""
+        return protocol_version_in(self.changes)
 
     @property
     def lease_time(self) -> float:

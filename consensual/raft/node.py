@@ -36,9 +36,6 @@ from consensual.raft.driver.metrics import MetricsReporter, NodeMetrics, measure
 from consensual.raft.driver.operations import Operations, as_text
 from consensual.raft.driver.peers import PeerClient
 from consensual.raft.driver.problems import (
-    Check,
-    Gauge,
-    Problem,
     check_cluster,
     check_host,
     check_replay,
@@ -59,7 +56,7 @@ from consensual.raft.handlers import (
     list_methods,
 )
 from consensual.raft.interfaces import Lease, Observer, Processor, Sender, StateMachine, Storage
-from consensual.raft.overview import Metric, Overview, Table
+from consensual.raft.overview import Check, Gauge, Metric, Overview, Problem, Table
 from consensual.raft.parameters import CheckedText
 from consensual.raft.schedule.state import Schedule
 from consensual.raft.validation import (

@@ -1,7 +1,7 @@
-"""`Overview`: what an application has in its cluster, for the commands and the dashboard."""
+"""What a node shows to operators: its problems, its figures, and the `Overview` of its parts."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec import Struct, field
 
@@ -9,6 +9,34 @@ LOCKS_SHOWN = 50
 """Maximum number of locks in an overview."""
 
 _NAME = re.compile('[a-zA-Z][a-zA-Z0-9_]*')
+
+
+class Problem(Struct, frozen=True):
+    """Something that an operator should attend to. `str` gives the text and the advice.
+
+    kind: a constant name, for programs; see docs/operations/monitoring.md.
+    text: a sentence that says what is wrong, and where. It stays the same while the problem lasts.
+    advice: what to do, as sentences.
+    """
+
+    kind: str
+    text: str
+    advice: str
+
+    def __str__(self) -> str:
+        """Return the text, followed by the advice."""
+        return f'{self.text} {self.advice}'
+
+
+class Gauge(Struct, frozen=True):
+    """A measurement for the metrics, such as the time at which a certificate expires."""
+
+    name: str
+    value: float
+
+
+Check = Callable[[], Iterable[Problem | Gauge]]
+"""Returns what it finds at this moment. Called on the node's event loop, so it must be quick."""
 
 
 class Metric(Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Keeps the fields that the connected node lacks out of requests; see `objects.upgrades.older_nodes`."""
+"""Keeps the fields that the connected node lacks out of requests; see `older_nodes`."""
 
 from collections.abc import Mapping
 from contextlib import suppress

@@ -20,7 +20,9 @@ from consensual.raft.core.effects import INFO
 from consensual.raft.core.log import Reconfiguration
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import State
-from consensual.raft.core.versions import PROTOCOL_2, changes_of
+from consensual.raft.core.versions import (
+    protocol_version_of,
+)
 
 FAILURE_LIMIT = 64
 """Number of failed membership changes whose errors are kept for callers that retry."""
@@ -62,7 +64,7 @@ def append_configuration(
         node_id for node_id in (*latest.detached, *detached) if node_id not in member_ids
     )
     kept = tuple(detached_ids)
-    if PROTOCOL_2 in changes_of(latest.program):  # no limit in protocol version 1
+    if protocol_version_of(latest.program) >= 2:  # no limit in protocol version 1
         kept = kept[-DETACHED_LIMIT:]
     change = Reconfiguration(configuration, request, failure, latest.founding, kept, latest.program)
     append_change(state, leader, change)

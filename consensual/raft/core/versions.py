@@ -69,6 +69,11 @@ class Program(Struct, frozen=True, array_like=True, gc=False):
     environment: str = ''
 
 
+def protocol_version_of(version: Program | None) -> int:
+    """Return the protocol version of an active version. Under the first, the log names none."""
+    return 1 if version is None else version.release
+
+
 @lru_cache(16)
 def changes_of(version: Program | None) -> frozenset[str]:
     """Return `Context.changes`: the feature flags, and `consensual N` from N = 2 on."""
@@ -76,6 +81,13 @@ def changes_of(version: Program | None) -> frozenset[str]:
         return frozenset()
     protocols = (f'consensual {number}' for number in range(2, version.release + 1))
     return frozenset([*protocols, *version.changes])
+
+
+@lru_cache(16)
+def protocol_version_in(changes: frozenset[str]) -> int:
+    """Return the protocol version that `changes_of` has put among the feature flags."""
+    named = (number for number in range(2, RELEASE + 1) if f'consensual {number}' in changes)
+    return max(named, default=1)
 
 
 def find_missing(version: Program | None, active: Program | None) -> str:

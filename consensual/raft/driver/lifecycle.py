@@ -29,7 +29,6 @@ from consensual.raft.driver.background.results import RetainedResults
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.upgrades import Upgrades
 from consensual.raft.driver.background.verification import Verifier
-from consensual.raft.driver.problems import Problem
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.requests.command_check import CommandCheck
 from consensual.raft.driver.requests.commands import CommandRequests
@@ -39,6 +38,7 @@ from consensual.raft.driver.requests.rounds import RoundRequests
 from consensual.raft.driver.requests.watches import Watches
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NodeStopped, WrongLoop
+from consensual.raft.overview import Problem
 
 
 class Run:

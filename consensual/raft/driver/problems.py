@@ -5,9 +5,8 @@ reports what it knows first hand: only the leader knows which voters are silent.
 node adds checks of its own, for example of its certificate.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
-from msgspec import Struct
 from yarl import URL
 
 from consensual._host.resources import measure_memory_use
@@ -16,6 +15,7 @@ from consensual.raft.driver.apply.failures import ADVICE, Failure
 from consensual.raft.driver.metrics import NodeMetrics
 from consensual.raft.driver.status import NodeStatus
 from consensual.raft.interfaces import MeasuredStorage, SnapshotStreaming, Storage, WatchedStorage
+from consensual.raft.overview import Gauge, Problem
 from consensual.raft.validation import id_of
 
 LOW_DISK = 1 << 29
@@ -36,34 +36,6 @@ SILENCE = 5
 
 LOST_COMMAND = 'replay'
 """The kind of problem of a node on which a command has failed that had succeeded."""
-
-
-class Problem(Struct, frozen=True):
-    """Something that an operator should attend to. `str` gives the text and the advice.
-
-    kind: a constant name, for programs; see docs/operations/monitoring.md.
-    text: a sentence that says what is wrong, and where. It stays the same while the problem lasts.
-    advice: what to do, as sentences.
-    """
-
-    kind: str
-    text: str
-    advice: str
-
-    def __str__(self) -> str:
-        """Return the text, followed by the advice."""
-        return f'{self.text} {self.advice}'
-
-
-class Gauge(Struct, frozen=True):
-    """A measurement for the metrics, such as the time at which a certificate expires."""
-
-    name: str
-    value: float
-
-
-Check = Callable[[], Iterable[Problem | Gauge]]
-"""Returns what it finds at this moment. Called on the node's event loop, so it must be quick."""
 
 
 def check_cluster(

@@ -21,10 +21,10 @@ from consensual.raft.core.replication import is_silent_replica
 from consensual.raft.core.versions import Program
 from consensual.raft.driver.apply.checksums import Interval
 from consensual.raft.driver.metrics import measure_node
-from consensual.raft.driver.problems import Problem
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import make_status
 from consensual.raft.interfaces import Observer
+from consensual.raft.overview import Problem
 
 IDLE_TIME = 15.0
 """Seconds without a call of `read` after which nothing is counted any more."""

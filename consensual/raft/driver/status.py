@@ -1,5 +1,6 @@
 """A node's status, and the callers that watch it for changes."""
 
+import re
 from asyncio import Queue
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING, Any
@@ -94,6 +95,13 @@ class NodeStatus(Struct, frozen=True):
     applied_count: int = 0
     snapshot_failure: str | None = None
     replicas: tuple[URL, ...] = ()
+
+    @property
+    def protocol_version(self) -> int:
+        """The active protocol version; 1 while the node knows of none."""
+        # Derived from `in_use`, which is all that nodes of earlier releases send.
+        found = re.match(r'consensual ([0-9]+)', self.in_use)
+        return 1 if found is None else int(found[1])
 
 
 def make_status(

@@ -17,7 +17,7 @@ from consensual.raft.core.state import State
 from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import AppliedCommands
-from consensual.raft.driver.problems import Gauge, Problem
+from consensual.raft.overview import Gauge, Problem
 
 WINDOW = 0.25
 """Seconds of work that a node may have sent and not applied yet. One command may be longer."""

@@ -3,7 +3,8 @@
 A schema is JSON that the log can contain (`Program.shape`). The log names the active schema, which
 all members understand, and nodes write only what that schema has; see `core.versions`. A new schema
 "contains" an old one if it has all its commands and fields, and reads all old values as before.
-`objects.upgrades.schema` makes the schema of a Python object, and `types` explains how types are written.
+`objects.upgrades.schema` makes the schema of a Python object, and `types` explains how types are
+written.
 """
 
 from collections.abc import Collection, Iterable, Iterator

@@ -2,7 +2,8 @@
 
 That are the formats of files, the commands of the built-in machines, and all records in messages,
 log entries and snapshots. `releases.toml` says since which release each of them exists. The list
-for the collections is in `consensual.objects.upgrades.ready_parts`, because nodes need it; see `test_parts`.
+for the collections is in `consensual.objects.upgrades.ready_parts`, because nodes need it; see
+`test_parts`.
 """
 
 import tomllib

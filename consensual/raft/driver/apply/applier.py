@@ -265,7 +265,7 @@ class Applier:
     def _reset_state_machine(self) -> None:
         self._is_reset_due = False
         self._sessions, self._scheduler.schedule = Sessions(), Schedule()
-        self.checksums.begin(None, frozenset())
+        self.checksums.begin(None, protocol_version=1)
         self.checksums.failures = Failures()
         try:
             self.machine.reset()
@@ -323,7 +323,7 @@ class Applier:
                 raise
             return None
         self._sessions, self._scheduler.schedule = image.sessions, image.schedule
-        self.checksums.begin(None, self.machine.changes)
+        self.checksums.begin(None, self.machine.protocol_version)
         self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
         self.applied_index = self.restored_index = snapshot.index
         self.checksums.failures.begin(self.applied_count)
@@ -543,7 +543,7 @@ class Applier:
             elif type(payload) is Reconfiguration:
                 changes, converting = self.machine.changes, self.machine.use(payload.program)
                 if changes != self.machine.changes:  # commands may return other results from now on
-                    self.checksums.begin(index, self.machine.changes)
+                    self.checksums.begin(index, self.machine.protocol_version)
                 self.checksums.is_watched = False  # so `divergence` also checks any new members
                 if converting is not None:
                     return index, payload, converting

@@ -30,7 +30,6 @@ from zlib import adler32, crc32
 
 from msgspec import Struct, json
 
-from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4
 from consensual.raft.driver.apply.failures import FailureRecord, Failures
 from consensual.raft.handlers import Outcome, declared_in
 
@@ -151,14 +150,14 @@ class OutcomeChecksums:
             self._sums[action] = crc32(b',', crc32(text, self._sums.get(action, 0)))
         self.results.clear()
 
-    def begin(self, index: int | None, changes: frozenset[str]) -> None:
+    def begin(self, index: int | None, protocol_version: int) -> None:
         """Drop all checksums and start an interval at `index`. With None, it is never compared.
 
-        changes: `Context.changes` from now on.
+        protocol_version: the one that is active from now on.
         """
-        self._is_protocol_2 = PROTOCOL_2 in changes and PROTOCOL_3 not in changes
+        self._is_protocol_2 = protocol_version == 2
         self._needs_record = self.has_failure_records and index is not None and not self.is_empty
-        self.has_failure_records = PROTOCOL_4 in changes
+        self.has_failure_records = protocol_version >= 4
         self._start, self._batch_end, self.is_watched = index, 0, False
         self._sums, self.results = {}, defaultdict(list)
         self._ended.clear()

@@ -13,7 +13,11 @@ from consensual._host.scheduling import run_in_slices
 from consensual._host.threads import own_threads
 from consensual.raft.chunks import is_deferred
 from consensual.raft.core.effects import Snapshot
-from consensual.raft.core.versions import Program, changes_of
+from consensual.raft.core.versions import (
+    Program,
+    changes_of,
+    protocol_version_of,
+)
 from consensual.raft.driver.apply.snapshot_codec import (
     DecodedSnapshot,
     decode,
@@ -52,6 +56,11 @@ class GuardedMachine:
         self.has_views = self.hooks.view is not None
         self.program: Program | None = None
         self.changes = changes_of(None)
+
+    @property
+    def protocol_version(self) -> int:
+        """The active protocol version."""
+        return protocol_version_of(self.program)
 
     def reset(self) -> None:
         """Return to the initial state. Raises the exceptions of the state machine."""

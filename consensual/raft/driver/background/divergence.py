@@ -25,7 +25,6 @@ from yarl import URL
 
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Rejection
-from consensual.raft.core.versions import PROTOCOL_2
 from consensual.raft.driver.apply.checksums import (
     INTERVALS_KEPT,
     Interval,
@@ -55,7 +54,7 @@ INTERVAL = 3.0
 PAUSE = 60.0
 """Seconds until the states are compared again because of the same command, if they differ."""
 
-FIRST_PROTOCOL = PROTOCOL_2
+FIRST_PROTOCOL = 2
 """The protocol version from which all nodes compute the same checksums; see `core.versions`."""
 
 
@@ -161,7 +160,7 @@ class Divergence(Component):
         if not state.is_attached:
             return False
         has_others = len(state.configuration.members) > 1
-        can_compare = has_others and FIRST_PROTOCOL in self._applier.machine.changes
+        can_compare = has_others and self._applier.machine.protocol_version >= FIRST_PROTOCOL
         return can_compare or self._checksums.has_failure_records
 
     def _wake(self) -> None:

@@ -24,7 +24,9 @@ from msgspec import json
 from consensual.raft.core.log import Command
 from consensual.raft.core.messages import Propose
 from consensual.raft.core.sessions import Rejection, Session, acknowledge
-from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, changes_of
+from consensual.raft.core.versions import (
+    protocol_version_of,
+)
 from consensual.raft.driver.apply.checksums import CONSTANTS
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import AppliedCommands
@@ -194,7 +196,7 @@ class RetainedResults(Component):
         a gap.
         """
         session = self._runtime.applier.sessions.get(number)
-        if session is None or number in self._closed or PROTOCOL_3 in self._changes:
+        if session is None or number in self._closed or self._protocol_version >= 3:
             return kept.newest
         gap = session.find_gap()
         if gap > kept.newest:
@@ -202,12 +204,12 @@ class RetainedResults(Component):
         return gap - 1 if gap > session.lowest_pending else None
 
     @property
-    def _changes(self) -> frozenset[str]:
-        return changes_of(self._runtime.state.committed_configuration.change.program)
+    def _protocol_version(self) -> int:
+        return protocol_version_of(self._runtime.state.committed_configuration.change.program)
 
     def _send(self, acknowledgements: list[Command], now: float) -> None:
         leader = self._runtime.find_leader()
-        if leader is None or PROTOCOL_2 not in self._changes:
+        if leader is None or self._protocol_version < 2:
             return
         due = [each for each in acknowledgements if not self._may_still_be_applied(each, now)]
         for each in due:

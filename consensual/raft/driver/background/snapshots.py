@@ -20,7 +20,6 @@ from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.events import CompactionChanged, SnapshotTaken
 from consensual.raft.core.messages import SNAPSHOT_LIMIT
-from consensual.raft.core.versions import PROTOCOL_4
 from consensual.raft.driver.apply.capture import Capture
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.failures import ADVICE
@@ -181,7 +180,7 @@ class Snapshotter(Component):
             return
         index, incarnation, capturing = started
         data, checksum = await _result_of(capturing)
-        if len(data) > SNAPSHOT_LIMIT and PROTOCOL_4 not in self._applier.machine.changes:
+        if len(data) > SNAPSHOT_LIMIT and self._applier.machine.protocol_version < 4:
             raise SnapshotFailed(
                 f'the snapshot is too large: earlier releases accept at most {SNAPSHOT_LIMIT} '
                 'bytes. Complete the upgrade of all members'

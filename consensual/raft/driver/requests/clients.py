@@ -16,7 +16,6 @@ from msgspec import json
 from consensual.raft import parameters
 from consensual.raft.calls.bulk import Round
 from consensual.raft.core.log import Command
-from consensual.raft.core.versions import PROTOCOL_3
 from consensual.raft.driver.requests.command_check import refusal_of
 from consensual.raft.driver.requests.commands import PendingCommand
 from consensual.raft.driver.requests.rounds import PendingRound
@@ -227,11 +226,11 @@ class ClientSessions:
             read, unless = self._find_conditions(name, text)
         else:
             read, unless = self._find_query(name, text), None
-        if not is_condition or PROTOCOL_3 not in self._applier.machine.changes:
+        if not is_condition or self._applier.machine.protocol_version < 3:
             await self.begin_read(timeout)
-            if PROTOCOL_3 not in self._applier.machine.changes:
+            if self._applier.machine.protocol_version < 3:
                 raise NotInUse(
-                    f'waiting for {name!r} needs {PROTOCOL_3}, which is not active yet: start the '
+                    f'waiting for {name!r} needs consensual 3, which is not active yet: start the '
                     'newest version on all members, then run `consensual upgrade`'
                 )
         if not is_condition:

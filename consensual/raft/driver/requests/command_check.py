@@ -10,11 +10,10 @@ from consensual.raft.core.events import MemberProgram
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_version
 from consensual.raft.core.versions import (
-    PROTOCOL_2,
     Program,
-    changes_of,
     find_missing,
     has_all,
+    protocol_version_of,
 )
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.runtime import RaftRuntime
@@ -85,7 +84,7 @@ class CommandCheck:
     def has_batches(self) -> bool:
         """Whether all members understand batches; see `core.command_batches`."""
         used = self._runtime.state.committed_configuration.change.program
-        return PROTOCOL_2 in changes_of(used)
+        return protocol_version_of(used) >= 2
 
     def fit(self, action: str, text: str) -> str:
         """Return `text`, the parameters as JSON, in a form that all members understand.

@@ -29,10 +29,10 @@ from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply, Requ
 from consensual.raft.core.versions import LEASES
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import AppliedCommands
-from consensual.raft.driver.problems import Gauge, Problem
 from consensual.raft.driver.requests.lines import Line, Lines
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NoLeader, NotMember, TooManyWaiting
+from consensual.raft.overview import Gauge, Problem
 
 LIMIT = 10_000
 """Maximum number of calls that wait on one node."""
