@@ -34,8 +34,9 @@ from consensual.raft.core.messages import (
 )
 from consensual.raft.core.raft import Raft
 from consensual.raft.core.roles import Leader
+from consensual.raft.core.snapshot_transfer import UnreadChunk
 from consensual.raft.core.state import Settings, State
-from consensual.raft.driver.recording import InitialState, Recorder
+from consensual.raft.driver.recording import InitialState, Recorder, StreamingRecorder
 
 __all__ = [
     'AppendEntries',
@@ -65,6 +66,8 @@ __all__ = [
     'Settings',
     'SnapshotTaken',
     'State',
+    'StreamingRecorder',
+    'UnreadChunk',
     'VoteReply',
     'WriteCompleted',
     'is_discovering',

@@ -55,6 +55,18 @@ class Recorder(Protocol):
         """Record effects that the core returned, before they are carried out."""
 
 
+class StreamingRecorder(Recorder):
+    """Base of a recorder that accepts `SnapshotData` and `UnreadChunk`.
+
+    A node with any other recorder keeps its snapshots in memory.
+    """
+
+
+def needs_whole_snapshots(recorder: Recorder | None) -> bool:
+    """Return whether a node with this recorder must not stream its snapshots."""
+    return recorder is not None and not isinstance(recorder, StreamingRecorder)
+
+
 class RecordedRaft:
     """A core that reports to a recorder. It has the same interface as `Raft`."""
 

@@ -52,7 +52,12 @@ from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.metrics import MetricsReporter
 from consensual.raft.driver.peers import OnReply, PeerClient
-from consensual.raft.driver.recording import InitialState, RecordedRaft, Recorder
+from consensual.raft.driver.recording import (
+    InitialState,
+    RecordedRaft,
+    Recorder,
+    needs_whole_snapshots,
+)
 from consensual.raft.driver.snapshot_streams import SnapshotStreams
 from consensual.raft.driver.workload import Workload
 from consensual.raft.errors import (
@@ -120,7 +125,7 @@ class RaftRuntime:
         self._storage = storage
         self.streams = SnapshotStreams(
             storage,
-            is_recorded=recorder is not None,
+            is_recorded=needs_whole_snapshots(recorder),
             send=lambda request: self._send_request(request, self._handle_reply),
             on_failure=self.fail,
         )
