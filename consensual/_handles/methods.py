@@ -21,6 +21,22 @@ R = TypeVar('R')
 FieldKey = tuple[int, str]
 """A field in the arguments of a method: the number of its record, and its name."""
 
+JsonPath = tuple[str | int, ...]
+"""The keys and indexes that lead to a place in a JSON value."""
+
+
+class UnknownField(ValueError):
+    """The arguments of a call have a field that this node's version lacks.
+
+    It is the cause of the `InvalidParameters` that refuses the call.
+
+    path: the place of that field in the arguments, such as ('orders', 0, 'note').
+    """
+
+    def __init__(self, message: str, path: JsonPath = ()) -> None:
+        super().__init__(message)
+        self.path = path
+
 
 class DecoratedMethod(Protocol):
     """Converts the arguments and results of a method with the decorator `command` or `query`."""

@@ -333,6 +333,10 @@ class Method:
         """See `ArgumentFields.leave_out`."""
         return self._fields.leave_out(text, fields)
 
+    def decode(self, text: str | bytes) -> msgspec.Struct:
+        """Return the arguments of a new query. Raises `ValueError` if they do not fit."""
+        return self.packer.decode(text)
+
     def validate(self, text: str, rules: Rules = CURRENT) -> None:
         """Raise `ValueError` if new arguments do not fit, or if a hook of a class rejects them."""
         try:

@@ -1,7 +1,7 @@
 """What the three kinds of lock have in common."""
 
 import logging
-from asyncio import get_running_loop, sleep
+from asyncio import get_running_loop
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol, TypeVar
@@ -10,7 +10,8 @@ from consensual._handles.backend import Backend
 from consensual._host.logs import describe_error
 from consensual.raft.calls.holding import Holding
 from consensual.raft.calls.lease_holder import RETRY_DELAY
-from consensual.raft.errors import ConsensualError, LockLost, TooManyWaiting
+from consensual.raft.calls.retries import retry_temporary
+from consensual.raft.errors import ConsensualError, LockLost
 
 REASON_LIMIT = 200
 """Longest text of an error in the log, in characters."""
@@ -57,17 +58,13 @@ async def track_job_in_lock(
 
 async def persist(backend: Backend, name: str, call: Callable[[], Awaitable[Result]]) -> Result:
     """Return the result of a call for a lock. Repeat it after temporary errors."""
-    has_warned = False
-    while True:
-        try:
-            return await call()
-        except ConsensualError as error:
-            if isinstance(error, TooManyWaiting) or not backend.leases.can_retry(error):
-                raise
-            if not has_warned:
-                has_warned = True
-                logger.warning('still waiting for the lock %r: %s', name, reason_of(error))
-        await sleep(RETRY_DELAY)
+
+    def warn(error: ConsensualError) -> None:
+        logger.warning('still waiting for the lock %r: %s', name, reason_of(error))
+
+    return await retry_temporary(
+        call, delay=RETRY_DELAY, can_retry=backend.leases.can_retry, on_first_retry=warn
+    )
 
 
 def reason_of(error: BaseException) -> str:

@@ -5,14 +5,16 @@ from typing import TYPE_CHECKING
 from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
-    from consensual.http.client.client import Client, ClientClosed
+    from consensual.http.client.client import Client
+    from consensual.http.client.errors import ClientClosed, ResultTooLarge
 else:
     __getattr__, __dir__ = load_lazily(
         __name__,
         {
             'Client': 'consensual.http.client.client',
-            'ClientClosed': 'consensual.http.client.client',
+            'ClientClosed': 'consensual.http.client.errors',
+            'ResultTooLarge': 'consensual.http.client.errors',
         },
     )
 
-__all__ = ['Client', 'ClientClosed']
+__all__ = ['Client', 'ClientClosed', 'ResultTooLarge']

@@ -9,7 +9,8 @@ from yarl import URL
 from consensual._handles.backend import Consistency
 from consensual._handles.blocking import BlockingHandle, BlockingIterator
 from consensual._host.portal import LoopThread
-from consensual.http.client.client import Client, ClientClosed
+from consensual.http.client.client import Client
+from consensual.http.client.errors import ClientClosed
 from consensual.machines import KeyChange
 from consensual.raft import NodeStatus
 

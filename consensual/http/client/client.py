@@ -33,6 +33,7 @@ from consensual._host.owning_loop import OwningLoop
 from consensual._host.scheduling import OpenCalls
 from consensual._net.limits import TIMEOUT_LIMIT, check_token
 from consensual.http.client.connection import SILENCE_LIMIT, ClientConnection
+from consensual.http.client.errors import ClientClosed
 from consensual.http.client.leader_tracker import LeaderTracker
 from consensual.http.client.protocol import (
     CALL_LIMIT,
@@ -60,12 +61,11 @@ from consensual.raft import NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.built_in import URGENT_COMMANDS
 from consensual.raft.calls.bulk import Round, SendRound
-from consensual.raft.calls.lease_holder import LeaseHolder, is_temporary
-from consensual.raft.calls.line import Line
+from consensual.raft.calls.lease_holder import LeaseHolder
+from consensual.raft.calls.retries import is_temporary
+from consensual.raft.calls.send_queue import SendQueue
 from consensual.raft.calls.waiting import CONDITIONAL, Conditions, QueryResults, digest
 from consensual.raft.errors import (
-    CallerError,
-    ClusterError,
     ConsensualError,
     InvalidAddress,
     InvalidParameters,
@@ -273,12 +273,6 @@ SHORTEST_ATTEMPT = 1.0
 """Seconds for a conditional command that is sent just before its timeout; see `Conditions`."""
 
 
-class ClientClosed(CallerError, RuntimeError):
-    """The client is not open, or was closed. Use it inside `async with`, or `with`."""
-
-    __module__ = 'consensual.http.client'
-
-
 class _Interrupted(ConsensualError):
     """A watch has lost its connection, or its node has lost the leader.
 
@@ -338,7 +332,7 @@ class Client(Handle):
         self._calls: OpenCalls[PendingCall] | None = None  # None unless the client is open
         # A call in `_calls` is also in `_waiting` until it is sent, and then in `_sent` until it is
         # done. It is in neither while it waits for a session, or for its next attempt.
-        self._waiting: Line[PendingCall] = Line(attrgetter('remaining_time'))
+        self._waiting: SendQueue[PendingCall] = SendQueue(attrgetter('remaining_time'))
         self._sent = CallsInFlight()
         self._is_flush_due = False
         self._watch_count = 0
@@ -782,8 +776,7 @@ class Client(Handle):
         if isinstance(error, InvalidParameters):
             return self._handle_refusal(call, error)
         # A node itself waits for an activation that is imminent, before it reports `NotInUse`.
-        is_final = isinstance(error, NotInUse | TooManyWaiting)
-        if isinstance(error, (ClusterError, NodeStopped, OutcomeUnknown)) and not is_final:
+        if is_temporary(error) or isinstance(error, NodeStopped):
             if isinstance(error, (NodeStopped, NotMember)):
                 self._leader_tracker.switch_node()
             if call.seen:

@@ -15,8 +15,10 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from consensual._handles.methods import UnknownField
 from consensual._host.logs import describe_error
 from consensual._net.framing import InvalidFrame
+from consensual.http.client.errors import ResultTooLarge
 from consensual.raft import errors
 from consensual.raft.calls.bulk import MAX_LENGTH as ROUND_LENGTH
 from consensual.raft.errors import ConsensualError
@@ -167,18 +169,31 @@ class Result(Struct, array_like=True, frozen=True, gc=False, tag=0):
     result: str
 
 
+class FailureDetails(Struct, frozen=True, gc=False, omit_defaults=True):
+    """What a client needs to know of a failure, so that it does not depend on its wording.
+
+    is_result_too_large: see `ResultTooLarge`. Clients before release 5 do not have that class.
+    unknown_field: see `UnknownField.path`; empty for any other failure.
+    """
+
+    is_result_too_large: bool = False
+    unknown_field: tuple[str | int, ...] = ()
+
+
 class Failure(Struct, array_like=True, frozen=True, gc=False, tag=1):
     """The response to a request that failed.
 
     kind: the name of the error class in `consensual.raft.errors`.
     text: the error message.
     declared: see `ProcessorFailed`.
+    details: None from a node before release 5.
     """
 
     number: int
     kind: str
     text: str
     declared: str = ''
+    details: FailureDetails | None = None
 
     @property
     def size(self) -> int:
@@ -248,11 +263,14 @@ def _decoded(decode: Callable[[bytes], Message], data: bytes) -> Message:
 def failure_of(number: int, error: Exception) -> Failure:
     """Return the `Failure` that reports an error."""
     kind = type(error).__name__
-    if not isinstance(error, ConsensualError):  # the client could not find such a class
-        kind = ConsensualError.__name__
+    is_too_large = isinstance(error, ResultTooLarge)
+    if is_too_large or not isinstance(error, ConsensualError):
+        kind = ConsensualError.__name__  # the client could not find such a class
     # `str` of an application's error can fail, and its text may not be encodable.
     text = describe_error(error, lambda error: str(error) or repr(error))
-    return Failure(number, kind, text[:TEXT_LIMIT], declared_in(error))
+    cause = error.__cause__
+    details = FailureDetails(is_too_large, cause.path if isinstance(cause, UnknownField) else ())
+    return Failure(number, kind, text[:TEXT_LIMIT], declared_in(error), details)
 
 
 def error_of(failure: Failure) -> ConsensualError:
@@ -262,8 +280,19 @@ def error_of(failure: Failure) -> ConsensualError:
     """
     if failure.declared:
         return processor_failed(failure.text, failure.declared)
+    if _is_result_too_large(failure):
+        return ResultTooLarge(failure.text)
     kind: Any = getattr(errors, failure.kind, None)
     if isinstance(kind, type) and issubclass(kind, ConsensualError):
         error: ConsensualError = kind(failure.text)
         return error
     return ConsensualError(f'{failure.kind}: {failure.text}')
+
+
+def _is_result_too_large(failure: Failure) -> bool:
+    if failure.details is None:  # a node before release 5 has only its text
+        is_plain = failure.kind == ConsensualError.__name__
+        return is_plain and failure.text.startswith(
+            'the call succeeded, but its result is too large'
+        )
+    return failure.details.is_result_too_large

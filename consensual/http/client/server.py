@@ -32,6 +32,7 @@ from consensual._net.messages import (
     hide_node_failure,
 )
 from consensual._net.upgrade import check_upgrade, serve_connection
+from consensual.http.client.errors import ResultTooLarge
 from consensual.http.client.protocol import (
     CALL_LIMIT,
     CLIENT_PATH,
@@ -676,8 +677,8 @@ def _encode_value(value: Any) -> str:
     return result
 
 
-def _too_large(characters: str) -> ConsensualError:
-    return ConsensualError(
+def _too_large(characters: str) -> ResultTooLarge:
+    return ResultTooLarge(
         f'the call succeeded, but its result is too large: {characters} characters, at most '
         f'{RESULT_LIMIT}; request less data'
     )

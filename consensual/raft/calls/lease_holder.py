@@ -26,8 +26,8 @@ from typing import Any, TypeVar
 from consensual._host.scheduling import Timer
 from consensual.raft.built_in import END_LEASE, MAX_LEASES, MAX_SECONDS, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.calls.holding import Holding, deadline_of
+from consensual.raft.calls.retries import is_temporary
 from consensual.raft.errors import (
-    ClusterError,
     ConsensualError,
     InvalidParameters,
     LeaseLost,
@@ -129,11 +129,6 @@ def lease_lost(lease: int) -> ConsensualError:
         f'the lease {lease} was not renewed in time, so another caller may have what it held: stop '
         'the work. Open a new lease, and check what was done before you repeat anything'
     )
-
-
-def is_temporary(error: ConsensualError) -> bool:
-    """Return whether a command may succeed if it is sent again."""
-    return isinstance(error, ClusterError | OutcomeUnknown) and not isinstance(error, NotInUse)
 
 
 async def wait_for_release(release: Task[None], deadline: float) -> None:

@@ -106,7 +106,7 @@ async def _in_list(result: Awaitable[Any]) -> list[Any]:
     return [await result]
 
 
-class _Line:
+class _LocalLine:
     """The callers of this process that wait for the same condition, in order of arrival.
 
     Only the first one checks the condition. If all sent their commands when it becomes true, one
@@ -190,9 +190,9 @@ class Conditions:
     ) -> None:
         self._next_result, self._timeout, self._can_retry = next_result, timeout, can_retry
         self._find_overtime, self._trust_time = find_overtime, trust_time
-        self._lines: dict[Hashable, _Line] = {}
+        self._lines: dict[Hashable, _LocalLine] = {}
         # Lines with a streak and no caller, by the hashes of their keys: a key can have 1 MiB.
-        self._idle: OrderedDict[int, _Line] = OrderedDict()
+        self._idle: OrderedDict[int, _LocalLine] = OrderedDict()
         self._count = 0
 
     def __len__(self) -> int:
@@ -239,10 +239,10 @@ class Conditions:
             f'{action!r} was not applied: its condition did not hold within {timeout:g} s'
         )
 
-    def _open_line(self, key: Hashable, timeout: float | None) -> _Line:
+    def _open_line(self, key: Hashable, timeout: float | None) -> _LocalLine:
         line, loop = self._idle.pop(hash(key), None), get_running_loop()
         if line is None or line.loop is not loop or line.left_at + STREAK_TIME < loop.time():
-            line = _Line()
+            line = _LocalLine()
         if timeout is not None:  # in an outage, it can interrupt a check, but not a command
             line.trusted_until = -inf
         self._lines[key] = line
@@ -257,7 +257,7 @@ class Conditions:
 
     async def _repeat(
         self,
-        line: _Line,
+        line: _LocalLine,
         action: str,
         text: str,
         send: Send,
@@ -297,7 +297,7 @@ class Conditions:
             if deadline is not None and deadline <= clock():
                 return None
 
-    async def _wait_until_true(self, line: _Line, action: str, text: str) -> None:
+    async def _wait_until_true(self, line: _LocalLine, action: str, text: str) -> None:
         """Return when the condition holds on a node, and this process has its turn."""
         seen = ''
         while seen != HOLDS:
@@ -315,7 +315,7 @@ class Conditions:
 
     async def _pause_after(self, error: ConsensualError) -> None:
         """Wait a moment after a temporary error. Raise any other one."""
-        if isinstance(error, TooManyWaiting) or not self._can_retry(error):
+        if not self._can_retry(error):
             raise error
         await sleep(RETRY_DELAY)
 

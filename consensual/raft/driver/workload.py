@@ -2,7 +2,7 @@
 
 A command in the log cannot be refused any more, and delays all later ones, also the renewal of a
 lease. So a node sends only as many commands as it applies in `WINDOW`, and only those that can be
-expected to complete in time. The others wait outside of the log; see `calls.line`.
+expected to complete in time. The others wait outside of the log; see `calls.send_queue`.
 """
 
 from asyncio import AbstractEventLoop

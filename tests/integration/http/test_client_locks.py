@@ -15,7 +15,7 @@ from yarl import URL
 
 from consensual import Cluster
 from consensual.http import BlockingClient, Client
-from consensual.http.client.client import ClientClosed
+from consensual.http.client import ClientClosed
 from consensual.machines import KeyValueStore, Lock
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.built_in import RENEW_LEASES

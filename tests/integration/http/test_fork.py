@@ -94,7 +94,7 @@ def test_client_can_be_closed_in_a_forked_process() -> None:
 BLOCKING_PROGRAM = """
 import os, signal, sys
 from consensual.http.client.blocking import BlockingClient
-from consensual.http.client.client import ClientClosed
+from consensual.http.client import ClientClosed
 
 with BlockingClient(['http://127.0.0.1:1']) as client:
     if child := os.fork():

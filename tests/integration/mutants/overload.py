@@ -51,7 +51,7 @@ OVERLOAD = (
     Mutant(
         'calls_are_sent_until_their_deadlines',
         Edit(
-            'calls/line.py',
+            'calls/send_queue.py',
             '        self._is_congested = bool(calls)',
             '        self._is_congested = False',
         ),

@@ -15,8 +15,8 @@ import pytest
 from yarl import URL
 
 from consensual._host import portal
+from consensual.http.client import ClientClosed
 from consensual.http.client.blocking import BlockingClient
-from consensual.http.client.client import ClientClosed
 from consensual.raft.errors import NoLeader, ProcessorFailed
 from tests.unit.http.client_clusters import ServedCluster
 

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from consensual._net.framing import InvalidFrame
+from consensual.http.client import ResultTooLarge
 from consensual.http.client.protocol import (
     Failure,
     decode_answers,
@@ -58,3 +59,17 @@ def test_error_is_decoded_with_its_class_and_text() -> None:
     error = error_of(failure_of(1, NoLeader('no leader is known')))
     assert (type(error), str(error)) == (NoLeader, 'no leader is known')
     assert type(error_of(failure_of(1, KeyError('x')))) is ConsensualError
+
+
+def test_result_that_is_too_large_is_recognised_whatever_the_text() -> None:
+    sent = failure_of(1, ResultTooLarge('reworded'))
+    [received] = decode_answers(encode(['', '', [sent]])).answers
+    assert type(error_of(received)) is ResultTooLarge
+    assert received.kind == 'ConsensualError'  # which earlier workers expect
+
+
+def test_only_the_text_of_an_earlier_node_tells_that_a_result_is_too_large() -> None:
+    text = 'the call succeeded, but its result is too large: 20000000 characters'
+    [earlier] = decode_answers(encode(['', '', [[1, 7, 'ConsensualError', text]]])).answers
+    assert type(error_of(earlier)) is ResultTooLarge
+    assert type(error_of(failure_of(7, ConsensualError(text)))) is ConsensualError

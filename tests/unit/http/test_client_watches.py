@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from yarl import URL
 
+from consensual.http.client import Client, ClientClosed
 from consensual.http.client.blocking import BlockingClient
-from consensual.http.client.client import Client, ClientClosed
 from consensual.machines.kv.history import HISTORY_LENGTH, TRIMMED
 from tests.unit.cli.served_cluster import cluster_served
 

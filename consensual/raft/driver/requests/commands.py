@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, TypeVar
 from msgspec.structs import replace
 
 from consensual._host.scheduling import Timer
-from consensual.raft.calls.line import Line
+from consensual.raft.calls.send_queue import SendQueue
 from consensual.raft.core.backpressure import cluster_pressure
 from consensual.raft.core.command_batches import pack
 from consensual.raft.core.configuration import Member
@@ -218,7 +218,7 @@ class CommandRequests(CommandSender[PendingCommand]):
         self._lowest = 0  # every command of this node with a lower sequence number is complete
         self._client_session_requests = 0
         self._urgent = find_urgent_commands(runtime.applier.handlers)
-        self._backlog: Line[PendingCommand] = Line(self._calls.remaining_time)
+        self._backlog: SendQueue[PendingCommand] = SendQueue(self._calls.remaining_time)
         self._awaiting_session: OrderedDict[PendingCommand, None] = OrderedDict()
         self._pending: dict[Key | None, PendingCommand] = {}
         self._duplicates: dict[Key | None, list[PendingCommand]] = {}

@@ -1,9 +1,9 @@
-"""The line in which calls wait until they are sent. The same on nodes and on clients.
+"""The queue in which calls wait until they are sent. The same on nodes and on clients.
 
 Calls leave it in their order, with two exceptions. Urgent calls overtake those that find no room.
 A call that would not complete in time is passed over, so that it ends with a refusal instead of an
 unknown outcome. From then on, and until all calls find room again, so is each call that has used
-half of its timeout: a shorter line is gone sooner when the overload ends.
+half of its timeout: a shorter queue is gone sooner when the overload ends.
 """
 
 from collections import OrderedDict
@@ -27,7 +27,7 @@ class WaitingCall(Protocol):
 Call = TypeVar('Call', bound=WaitingCall)
 
 
-class Line(Generic[Call]):
+class SendQueue(Generic[Call]):
     """The calls that wait. Their owner removes those that end meanwhile.
 
     remaining_time: returns the seconds until the deadline of a call.
