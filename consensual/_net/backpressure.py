@@ -17,16 +17,15 @@ from aiohttp.payload import Payload
 from msgspec import Struct
 
 from consensual import raft
+from consensual._host.memory_plan import AMPLE_MEMORY, MemoryPlan
 from consensual._host.resources import measure_memory_use
 from consensual._net.budgets import Budgets
 from consensual._net.refusals import Refusals
 from consensual.raft.errors import Overloaded
 
-TOTAL_LIMIT = 256 << 20
+TOTAL_LIMIT = AMPLE_MEMORY.responses
 """Largest total size of unsent responses, in bytes. A single response counts as at most half of the
 limit, so that even a response above the limit can be sent."""
-
-MEMORY_SHARE = 1 / 8
 
 STALL_TIMEOUT = 5.0
 """Seconds without progress after which a client is disconnected, if other responses need room."""
@@ -68,8 +67,7 @@ class _Progress(Struct):
 class Backpressure:
     """Counts the responses of one node that clients have not read yet.
 
-    limit: their largest total size, in bytes. Default: `TOTAL_LIMIT`, but no more than
-        `MEMORY_SHARE` of the memory that the process may use.
+    limit: their largest total size, in bytes. Default: `MemoryPlan.responses`.
     clock: returns seconds, to find clients that do not read.
 
     budgets, refusals: the memory for the node's requests, and what it has refused. They are here
@@ -78,11 +76,10 @@ class Backpressure:
 
     def __init__(self, limit: int | None = None, *, clock: Callable[[], float] = monotonic) -> None:
         memory = measure_memory_use() if limit is None else None
+        plan = AMPLE_MEMORY if memory is None else MemoryPlan(memory.limit)
         self.refusals = Refusals(clock)
-        self.budgets = Budgets(memory.limit if memory else None, self.refusals)
-        if limit is None:
-            limit = min(TOTAL_LIMIT, int(memory.limit * MEMORY_SHARE)) if memory else TOTAL_LIMIT
-        self._limit = limit
+        self.budgets = Budgets(plan.request_unit, self.refusals)
+        self._limit = plan.responses if limit is None else limit
         self._clock = clock
         self._readers: WeakKeyDictionary[Reader, _Progress] = WeakKeyDictionary()
         self._reserved = 0

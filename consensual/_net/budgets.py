@@ -30,12 +30,6 @@ COPIES = 6
 """Bytes of memory for each byte of a request by HTTP or gRPC: it is held as it has arrived, as a
 value, and as a command, partly in base64."""
 
-UNITS = 32
-"""The memory is divided into so many parts. `Budgets.large` has two, the others one."""
-
-LEAST_UNIT, LARGEST_UNIT = 8 << 20, 256 << 20
-"""Bounds of such a part, in bytes."""
-
 
 class Budget:
     """Bytes of memory that requests take and give back. An unused budget has room for any size.
@@ -106,7 +100,7 @@ class Claim:
 class Budgets:
     """The budgets of one node.
 
-    memory: the bytes that the process may use; None if that is not known.
+    unit: the bytes of each budget; `large` has twice as many. See `MemoryPlan.request_unit`.
 
     small: for `SMALL` requests by HTTP and gRPC.
     large: for larger ones.
@@ -117,9 +111,7 @@ class Budgets:
         wait, which would block their connections: a `Client` retries by itself.
     """
 
-    def __init__(self, memory: int | None, refusals: Refusals) -> None:
-        unit = LARGEST_UNIT if memory is None else min(memory // UNITS, LARGEST_UNIT)
-        unit = max(unit, LEAST_UNIT)
+    def __init__(self, unit: int, refusals: Refusals) -> None:
         self._refusals = refusals
         self._all: list[Budget] = []
         self.small, self.large, self.values = map(self._add, (unit, 2 * unit, unit))

@@ -170,7 +170,8 @@ class Cluster(NodeHandle[S]):
         from consensual.objects.backend import NodeBackend  # noqa: PLC0415
         from consensual.objects.machine import ObjectMachine  # noqa: PLC0415
         from consensual.objects.preparation import Preparation  # noqa: PLC0415
-        from consensual.objects.quota_keeper import QuotaKeeper  # noqa: PLC0415
+        from consensual.objects.quota_keeper import make_quota_keeper  # noqa: PLC0415
+        from consensual.raft.duties import Duties  # noqa: PLC0415
         from consensual.raft.validation import check_timeout  # noqa: PLC0415
 
         if peers_dns is not None and peers:
@@ -184,8 +185,6 @@ class Cluster(NodeHandle[S]):
             raise InvalidParameters(
                 f'invalid verify_every {verify_every!r}: pass a number of seconds above 0'
             )
-        self._verify_every = verify_every
-        self._background: list[asyncio.Task[None]] = []
         self._owning_loop: OwningLoop | None = None  # from `start` until `stop`
         self._owner_lock = Lock()  # held for a moment by a thread that sets `_owning_loop`
         # Held during a start or stop. One lock per event loop: loops cannot share an asyncio lock.
@@ -237,7 +236,8 @@ class Cluster(NodeHandle[S]):
                 insecure_text=f'anyone who can reach {url} could control this node: pass the same '
                 'secret to all nodes, as token=…',
             )
-        self._quota_keeper = QuotaKeeper(node, self._machine.quota, quota)
+        quota_keeper = make_quota_keeper(node, self._machine.quota, quota)
+        self._duties = Duties(node, verify_every=verify_every, quota_keeper=quota_keeper)
         preparation = Preparation(node, self._machine, timeout=timeout)
         super().__init__(NodeBackend(node, preparation, timeout=timeout), state)
 
@@ -258,9 +258,6 @@ class Cluster(NodeHandle[S]):
             await self._start()
 
     async def _start(self) -> None:
-        from consensual.raft.problem_log import log_problems  # noqa: PLC0415 - see above
-        from consensual.raft.regular_verification import verify_regularly  # noqa: PLC0415 - see above
-
         if self._owning_loop is not None and self._owning_loop.loop.is_closed():
             await self._stop()
             logger.warning(
@@ -277,12 +274,7 @@ class Cluster(NodeHandle[S]):
                 part.connect(self._method_caller)
             await _wait_for(self._receiver.start())
             await self.node.start()
-            work = (
-                verify_regularly(self.node, self._verify_every),
-                log_problems(self.node),
-                self._quota_keeper.run(),
-            )
-            self._background = [*map(get_running_loop().create_task, work)]
+            self._duties.start()
         except BaseException:
             stopping = get_running_loop().create_task(self._stop())
             while not stopping.done():  # even if the caller is cancelled again
@@ -342,10 +334,8 @@ class Cluster(NodeHandle[S]):
             raise
 
     async def _stop(self) -> None:
-        # If `_claim_loop` returns True, any task is on a closed event loop and cannot be cancelled.
-        for task in () if self._claim_loop() else self._background:
-            task.cancel()
-        self._background = []
+        self._claim_loop()
+        self._duties.cancel()
         try:
             await self.node.stop()
         finally:
@@ -353,6 +343,7 @@ class Cluster(NodeHandle[S]):
                 part.disconnect()
             await _wait_for(self._receiver.stop())
             await self._preparation.wait_stopped()
+            await self._duties.wait_stopped()
             self._owning_loop = None
 
     async def __aenter__(self) -> Self:

@@ -18,6 +18,7 @@ from yarl import URL
 
 from consensual._compat import added_property, with_old_names
 from consensual._host.logs import describe_error
+from consensual._host.memory_plan import MemoryPlan
 from consensual._host.resources import measure_memory_use
 from consensual.raft import parameters as codec
 from consensual.raft.built_in import DESCRIBE_HANDLERS
@@ -72,9 +73,6 @@ from consensual.raft.validation import (
 )
 
 Consistency = Literal['linearizable', 'local']
-
-LOG_COPIES = 32
-"""The log between two snapshots must fit into the memory of the process so many times."""
 
 
 @with_old_names
@@ -435,11 +433,11 @@ class Node:
     def _make_run(self, loop: AbstractEventLoop) -> Run:
         self._metrics_reporter.start(None)
         settings = self._settings
-        if (memory := measure_memory_use()) is not None and memory.limit < LOG_COPIES * LARGE_LOG:
-            limit = memory.limit // LOG_COPIES
-            # What one node sends at once must fit into the reserve; see `backpressure`.
-            pending = min(settings.pending_size_limit, limit // 4)
-            settings = replace(settings, log_limit=limit, pending_size_limit=pending)
+        memory = measure_memory_use()
+        plan = None if memory is None else MemoryPlan(memory.limit)
+        if plan is not None and plan.log < LARGE_LOG:
+            pending = min(settings.pending_size_limit, plan.pending_commands)
+            settings = replace(settings, log_limit=plan.log, pending_size_limit=pending)
         if settings.program is not None:  # only now: the host may have set itself up meanwhile
             environment = self._applier.machine.hooks.environment()
             settings = replace(settings, program=replace(settings.program, environment=environment))

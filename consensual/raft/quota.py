@@ -5,13 +5,15 @@ limit is replicated state, so all nodes refuse the same commands, whatever memor
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
+from consensual._host.memory_plan import MemoryPlan
 from consensual.raft.errors import ConsensualError
 
 if TYPE_CHECKING:
+    from consensual.raft import Gauge, Problem
     from consensual.raft.node import Node
 
 NEARLY_FULL = 0.8
@@ -21,52 +23,85 @@ INTERVAL, RETRY_DELAY = 30.0, 0.2
 """Seconds between two updates, as memory limits can change; and after one that has failed."""
 
 
-async def keep_updated(node: 'Node', update: Callable[[], Awaitable[None]]) -> None:
-    """Call `update` on the leader whenever the quota in the log may be out of date. Never return.
+class QuotaAdapter(Protocol):
+    """What a `QuotaKeeper` needs of one kind of state machine.
 
-    update: writes the quota to the log if that has another. It may raise `ConsensualError`.
+    first_protocol: the protocol version from which it has a quota.
+    is_automatic: this node's quota follows the memory of the smallest voter.
+    setting: otherwise, its quota in bytes; None for no quota.
     """
-    has_changed = asyncio.Event()
 
-    async def watch() -> None:
-        async for _ in node.watch():  # a new leader, a new voter, or a new protocol version
-            has_changed.set()
+    first_protocol: int
+    is_automatic: bool
+    setting: int | None
 
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(watch())
-        while True:
-            has_changed.clear()
-            pause = INTERVAL
-            try:
-                if node.status.role == 'leader':
-                    await update()
-            except ConsensualError as error:
-                node.logger.debug('the quota is not set yet: %s', error)
-                pause = RETRY_DELAY
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause):
-                    await has_changed.wait()
+    @property
+    def requested(self) -> int | None:
+        """The quota that was last written to the log, if there is one."""
+
+    def fit(self, plan: MemoryPlan, *, has_files: bool) -> int:
+        """Return the automatic quota for one voter."""
+
+    async def write(self, limit: int | None) -> None:
+        """Write the quota to the log, if that has another. Raises `ConsensualError`."""
+
+    def check(self) -> 'Iterable[Problem | Gauge]':
+        """Yield how much of the quota is used, and its problems; see `Node.add_check`."""
 
 
-async def find_automatic_quota(
-    node: 'Node',
-    quota_for: Callable[[int], int],
-    present: int | None,
-    without_files: Callable[[int], int] | None = None,
-) -> int | None:
-    """Return the quota for the smallest voter; None if no voter knows its memory.
+class QuotaKeeper:
+    """Writes the quota to the log while its node is the leader, and adds a check to that node."""
 
-    quota_for: returns the quota for that many bytes of memory.
-    present: the quota in the log, if there is one.
-    without_files: replaces `quota_for` for a voter that keeps its snapshots in memory.
-    """
-    reports, voters = await node.operations.report_members(replicas=False), node.status.voters
-    of_voters = [report for url, report in reports.items() if url in voters]
-    limits = []
-    for report in of_voters:
-        rule = without_files if without_files and report.disk_used is None else quota_for
-        if report.memory_limit:
-            limits.append(rule(report.memory_limit))
-    if present is not None and any(report.error for report in of_voters):
-        limits.append(present)  # the silent voter may be the smallest
-    return min(limits, default=None)
+    def __init__(self, node: 'Node', adapter: QuotaAdapter) -> None:
+        self._node = node
+        self._adapter = adapter
+        node.add_check(adapter.check)
+
+    async def run(self) -> None:
+        """Update the quota whenever that in the log may be out of date. Never return."""
+        has_changed = asyncio.Event()
+
+        async def watch() -> None:
+            async for _ in self._node.watch():  # a new leader, voter, or protocol version
+                has_changed.set()
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(watch())
+            while True:
+                has_changed.clear()
+                pause = INTERVAL
+                try:
+                    await self._update()
+                except ConsensualError as error:
+                    self._node.logger.debug('the quota is not set yet: %s', error)
+                    pause = RETRY_DELAY
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause):
+                        await has_changed.wait()
+
+    async def _update(self) -> None:
+        if self._node.status.role != 'leader':
+            return
+        await self._node.ensure_linearizable()  # for the latest quota and protocol version
+        if self._node.status.protocol_version < self._adapter.first_protocol:
+            return
+        if self._adapter.is_automatic:
+            await self._adapter.write(await self._fit_smallest_voter())
+        else:
+            await self._adapter.write(self._adapter.setting)
+
+    async def _fit_smallest_voter(self) -> int | None:
+        """Return the automatic quota; None if no voter knows its memory."""
+        present = self._adapter.requested
+        reports = await self._node.operations.report_members(replicas=False)
+        voters = self._node.status.voters
+        limits = []
+        for url, report in reports.items():
+            if url not in voters:
+                continue
+            if report.memory_limit:
+                plan = MemoryPlan(report.memory_limit)
+                limits.append(self._adapter.fit(plan, has_files=report.disk_used is not None))
+            if report.error and present is not None:
+                limits.append(present)  # the silent voter may be the smallest
+        return min(limits, default=None)

@@ -18,7 +18,6 @@ import os
 import signal
 import sys
 import warnings
-from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from os.path import lexists
@@ -47,13 +46,13 @@ from consensual.cli.rest_client import (
 from consensual.cli.serve.joining import join_or_create_cluster, load_backup, read_backup_to_restore
 from consensual.cli.serve.listeners import Listeners, describe_insecure, load_grpc
 from consensual.cli.serve.logs import protect_streams, set_up_logging
-from consensual.cli.serve.quota import check_quota, count_refusals, is_store, keep_quota
+from consensual.cli.serve.quota import StoreAdapter, count_refusals, is_store
 from consensual.cli.signals import on_shutdown_signal
 from consensual.cli.text_input import path_argument
 from consensual.raft import Node, Sender
+from consensual.raft.duties import Duties
 from consensual.raft.errors import ConsensualError, StorageError
-from consensual.raft.problem_log import log_problems
-from consensual.raft.regular_verification import verify_regularly
+from consensual.raft.quota import QuotaKeeper
 from consensual.raft.validation import id_of
 from consensual.storage.directory import adopt_readdressed, file_name
 
@@ -251,19 +250,17 @@ def _new_event_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-def _prepare_quota(
-    node: Node, machine: object, config: Config
-) -> Callable[[], Coroutine[Any, Any, None]] | None:
-    """Add the check of the quota; return what keeps it up to date. Raises `ConfigError`."""
+def _choose_quota_keeper(node: Node, machine: object, config: Config) -> QuotaKeeper | None:
+    """Return the keeper of the machine's quota, if it has one. Raises `ConfigError`."""
     from consensual.objects.machine import ObjectMachine  # noqa: PLC0415 - not for other commands
-    from consensual.objects.quota_keeper import QuotaKeeper  # noqa: PLC0415
+    from consensual.objects.quota_keeper import make_quota_keeper  # noqa: PLC0415
 
     if is_store(node):
-        node.add_check(lambda: check_quota(node, config.quota, config.history))
+        keeper = QuotaKeeper(node, StoreAdapter(node, config.quota, config.history))
         node.add_check(partial(count_refusals, machine))
-        return partial(keep_quota, node, config.quota, config.history)
+        return keeper
     if isinstance(machine, ObjectMachine) and machine.quota.is_needed and config.history is None:
-        return QuotaKeeper(node, machine.quota, config.quota).run
+        return make_quota_keeper(node, machine.quota, config.quota)
     if config.quota is not None or config.history is not None:
         need = 'quota needs the key-value store or a queue'
         if config.history is not None:
@@ -333,7 +330,8 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         insecure=config.insecure,
         grpc=(has_grpc := load_grpc(config, machine)),
     )
-    set_quota = _prepare_quota(node, machine, config)
+    quota_keeper = _choose_quota_keeper(node, machine, config)
+    duties = Duties(node, verify_every=config.verify_every, quota_keeper=quota_keeper)
     # Read the TLS files now. By the time the node joins, they may have been replaced or removed.
     context = config.tls.client_context() if config.tls else None
     listeners = Listeners(node, receiver, config, secrets)
@@ -350,24 +348,20 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
         if has_grpc:
             further = f', and on {config.grpc}' if config.grpc else ''
             logger.info("serving etcd's gRPC API on the same port%s", further)
-        work = {
-            'joining a cluster': join_or_create_cluster(node, config, secrets, context, backup),
-            'comparing the states': verify_regularly(node, config.verify_every),
-            'preparing the object': keep_prepared(node, machine),
-            'logging problems': log_problems(node),
-        }
-        if set_quota is not None:
-            work['setting the quota'] = set_quota()
-        background = [_start_task(name, each) for name, each in work.items()]
+        joining = join_or_create_cluster(node, config, secrets, context, backup)
+        duties.add('joining a cluster', joining)
+        duties.add('preparing the object', keep_prepared(node, machine))
+        duties.start()
         del backup  # it may be large, and this function runs as long as the node
         ends = asyncio.create_task(shutdown.wait()), asyncio.create_task(_wait_until_stopped(node))
         try:
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            tasks = *ends, *background
-            for task in tasks:
+            duties.cancel()
+            for task in ends:
                 task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await asyncio.gather(*ends, return_exceptions=True)
+            await duties.wait_stopped()
             await _shut_down(node, receiver)
     failure = node.status.failure
     if failure is not None:
@@ -389,20 +383,6 @@ def warn_of_short_tokens(secrets: Secrets) -> None:
                 role,
                 SHORT_TOKEN,
             )
-
-
-def _start_task(name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Run work beside the node, and log its error at once. The node can serve without the work."""
-
-    def log_error(task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error(
-                '%s has failed: %s; restart the node to retry', name, error, exc_info=error
-            )
-
-    task = asyncio.create_task(work)
-    task.add_done_callback(log_error)
-    return task
 
 
 def _set_on_signals(shutdown: asyncio.Event, is_started: asyncio.Event) -> None:

@@ -1,40 +1,16 @@
-"""Chooses the quota and the history of the key-value store, and reports the store's problems.
+"""Connects the key-value store to its `QuotaKeeper`, and reports the store's problems.
 
-The leader writes its choices to the log; see `machines.kv.quota` and `machines.kv.history`.
+The leader writes quota and history to the log; see `machines.kv.quota` and `machines.kv.history`.
 """
 
 from collections.abc import Iterator
-from functools import partial
 
+from consensual._host.memory_plan import MemoryPlan
 from consensual.machines.kv.history import SET_RETENTION, Retention
 from consensual.machines.kv.machine import KeyValueStore
 from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Gauge, Node, Problem
-from consensual.raft.quota import NEARLY_FULL, find_automatic_quota, keep_updated
-
-RESERVE = 256 << 20
-"""Bytes that a node needs whatever it stores: for Python, requests, the log and the history."""
-
-COPIES, COPIES_IN_ALL = 4, 8
-"""How many times the data must fit into the rest of the memory, and into all of it.
-
-Beside the data, a node holds a log of the size of its snapshot, in which binary values are longer.
-Its budgets for requests and responses grow with the memory."""
-
-COPIES_IN_PROTOCOL_3 = 12
-"""Replaces `COPIES` while members may keep their snapshots in memory, and have no budgets."""
-
-LEAST_QUOTA = 4 << 20
-"""The automatic quota of a node with hardly more memory than `RESERVE`, in bytes."""
-
-LARGEST_QUOTA = 800_000_000
-"""The largest automatic quota. With its history, it fits into a snapshot of protocol version 3."""
-
-
-def quota_for(memory: int, copies: int = COPIES) -> int:
-    """Return the automatic quota for nodes with that many bytes of memory."""
-    fitting = min((memory - RESERVE) // copies, memory // COPIES_IN_ALL)
-    return min(max(fitting, LEAST_QUOTA), LARGEST_QUOTA)
+from consensual.raft.quota import NEARLY_FULL
 
 
 def is_store(node: Node) -> bool:
@@ -84,32 +60,45 @@ def count_refusals(machine: object) -> Iterator[Gauge]:
         yield Gauge('quota_refusals_total', machine.consensual_refusals)
 
 
-async def keep_quota(node: Node, setting: int | None, history: Retention | None = None) -> None:
-    """Set quota and history whenever this node is the leader, and the log has others. Never return.
+class StoreAdapter:
+    """The `QuotaAdapter` of the key-value store. It sets the history together with the quota.
 
     setting: the quota in bytes; None to follow the memory of the smallest voter.
     history: None for the default.
     """
-    await keep_updated(node, lambda: _update(node, setting, history or Retention()))
 
+    first_protocol = 3
 
-async def _update(node: Node, setting: int | None, history: Retention) -> None:
-    """Write the history and the quota to the log if that is due. Raises `ConsensualError`."""
-    present = await node.query('quota')  # afterwards, the status has the latest protocol version
-    version = node.status.in_use.partition(',')[0]
-    if version in ('consensual 1', 'consensual 2'):
-        return
-    if Retention(**node.queries['retention'](None)) != history:
-        await node.operations.administer(SET_RETENTION, history._asdict())
-    limit = setting
-    if limit is None:
-        copies = COPIES_IN_PROTOCOL_3 if version == 'consensual 3' else COPIES
-        limit = await find_automatic_quota(
-            node, partial(quota_for, copies=copies), present['requested']
-        )
-    # With a setting, the floor of an automatic quota must go, too.
-    if limit is not None and limit != present['requested' if setting is None else 'limit']:
-        await node.operations.administer(
-            SET_QUOTA, {'limit': limit, 'is_automatic': setting is None}
-        )
-        node.logger.info('the quota is %d bytes now', node.queries['quota'](None)['limit'])
+    def __init__(self, node: Node, setting: int | None, history: Retention | None) -> None:
+        self._node = node
+        self._history = history or Retention()
+        self.is_automatic = setting is None
+        self.setting = setting
+
+    @property
+    def requested(self) -> int | None:
+        """The quota in the log. The store's limit can be higher; see `Quota.floor`."""
+        return self._read('requested')
+
+    def _read(self, field: str) -> int | None:
+        size: int | None = self._node.queries['quota'](None)[field]
+        return size
+
+    def fit(self, plan: MemoryPlan, *, has_files: bool) -> int:  # noqa: ARG002 - `serve` has files
+        """Return the automatic quota for one voter."""
+        return plan.store_quota(self._node.status.protocol_version)
+
+    async def write(self, limit: int | None) -> None:
+        """Write the history and the quota to the log, if that has others."""
+        administer = self._node.operations.administer
+        if Retention(**self._node.queries['retention'](None)) != self._history:
+            await administer(SET_RETENTION, self._history._asdict())
+        # With a setting, the floor of an automatic quota must go, too.
+        present = self.requested if self.is_automatic else self._read('limit')
+        if limit is not None and limit != present:
+            await administer(SET_QUOTA, {'limit': limit, 'is_automatic': self.is_automatic})
+            self._node.logger.info('the quota is %d bytes now', self._read('limit'))
+
+    def check(self) -> Iterator[Problem | Gauge]:
+        """Yield the size of the store and its problems."""
+        return check_quota(self._node, self.setting, self._history)

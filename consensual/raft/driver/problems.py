@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from yarl import URL
 
+from consensual._host.memory_plan import MemoryPlan
 from consensual._host.resources import measure_memory_use
 from consensual.raft.core.state import Settings
 from consensual.raft.driver.apply.failures import ADVICE, Failure
@@ -23,12 +24,6 @@ LOW_DISK = 1 << 29
 
 HIGH_MEMORY = 0.8
 """The share of its memory limit from which a node reports it, counting its next snapshot."""
-
-STREAMED_COPIES, HELD_COPIES = 1, 4
-"""The further memory until the next snapshot is stored, as a multiple of the last one's size.
-
-The log and the state can each grow by half of that. Unless the storage streams it, the new snapshot
-is in memory, too: once in lines, and once joined."""
 
 SILENCE = 5
 """Election timeouts without a reply after which the leader reports a voter."""
@@ -153,8 +148,10 @@ def check_host(name: str, storage: Storage, snapshot_size: int) -> Iterator[Prob
         yield Problem('disk', f'The disk of {name} is almost full.', advice)
     if (memory := measure_memory_use()) is not None:
         yield Gauge('memory_limit_bytes', memory.limit)
-        copies = STREAMED_COPIES if isinstance(storage, SnapshotStreaming) else HELD_COPIES
-        if memory.share + copies * snapshot_size / memory.limit >= HIGH_MEMORY:
+        growth = MemoryPlan(memory.limit).share_of_next_snapshot(
+            snapshot_size, is_streamed=isinstance(storage, SnapshotStreaming)
+        )
+        if memory.share + growth >= HIGH_MEMORY:
             yield Problem(
                 'memory',
                 f'With its next snapshot, {name} needs more than {HIGH_MEMORY:.0%} of the memory '

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from consensual._host.memory_plan import MemoryPlan
 from consensual._host.resources import MemoryUse
 from consensual.cli.config import retention, size
-from consensual.cli.serve.quota import check_quota, count_refusals, keep_quota, quota_for
+from consensual.cli.serve.quota import StoreAdapter, check_quota, count_refusals
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import EXHAUSTED, NO_SPACE, error_of
 from consensual.machines import KeyValueStore, QuotaExceeded
@@ -19,7 +20,7 @@ from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Gauge, Problem
 from consensual.raft.driver import reports
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
-from consensual.raft.quota import INTERVAL
+from consensual.raft.quota import INTERVAL, QuotaKeeper
 from tests.support.cluster import Cluster, join
 from tests.unit.http.serving import Open
 from tests.unit.objects.clusters import use_protocol
@@ -36,7 +37,8 @@ async def stores(
     async with Cluster('', heartbeat=0.5) as cluster:
         nodes = [cluster.make(name, state_machine=KeyValueStore()) for name in names]
         await join(cluster, names)
-        tasks = [asyncio.create_task(keep_quota(node, setting, history)) for node in nodes]
+        keepers = [QuotaKeeper(node, StoreAdapter(node, setting, history)) for node in nodes]
+        tasks = [asyncio.create_task(keeper.run()) for keeper in keepers]
         try:
             yield cluster
         finally:
@@ -65,12 +67,12 @@ async def test_quota_follows_the_smallest_voter_even_while_that_is_silent(
 
     monkeypatch.setattr(reports.MemberReports, 'make', make_with_own_memory)
     async with stores('abc', None) as cluster:
-        await until_limit(cluster, quota_for(2 * GIB))
+        await until_limit(cluster, MemoryPlan(2 * GIB).store_quota(4))
         cluster.crash('c')
         await asyncio.sleep(2 * INTERVAL)
-        await until_limit(cluster, quota_for(2 * GIB))
+        await until_limit(cluster, MemoryPlan(2 * GIB).store_quota(4))
         assert await cluster['a'].detach_nodes(['memory://c']) is None
-        await until_limit(cluster, quota_for(4 * GIB))
+        await until_limit(cluster, MemoryPlan(4 * GIB).store_quota(4))
 
 
 @pytest.mark.parametrize(

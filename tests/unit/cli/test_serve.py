@@ -143,7 +143,7 @@ async def test_node_with_data_ignores_the_peers_of_a_restore(
     ('function', 'work'),
     [
         ('consensual.cli.serve.main.join_or_create_cluster', 'joining a cluster'),
-        ('consensual.cli.serve.main.verify_regularly', 'comparing the states'),
+        ('consensual.raft.duties.verify_regularly', 'comparing the states'),
         ('consensual.objects.preparation.keep_prepared', 'preparing the object'),
     ],
 )
