@@ -61,7 +61,13 @@ class CallerError(ConsensualError):
 
 
 class InvalidParameters(CallerError, ValueError):
-    """An argument is out of range, or JSON cannot represent it."""
+    """An argument is out of range, or JSON cannot represent it.
+
+    built_in_signature: if a command or query of a built-in state machine has refused its
+        parameters, its name and the names of those that it takes, such as ('holder', 'name').
+    """
+
+    built_in_signature: tuple[str, ...] = ()
 
 
 class TooLarge(InvalidParameters):
