@@ -125,7 +125,7 @@ class Copier(Generic[T]):
         except ENCODING_ERRORS as error:
             raise self._explain(error) from error.__cause__
         if self.form.needs_trial:
-            self._try_copy(value, CURRENT.for_calls)
+            self._try_copy(value, rules.for_trials)
         return state
 
     def read_result(self, state: object) -> T:

@@ -1,8 +1,10 @@
 """The forms of classes that are stored as other types; see `conversions` and `models`."""
 
+import re
 from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache
+from ipaddress import IPv6Address, IPv6Network
 from logging import getLogger
 from pathlib import Path, PurePath
 from typing import Any, cast
@@ -23,15 +25,22 @@ from consensual.objects.codec.models import explain_unstored
 from consensual.objects.codec.records import Record
 from consensual.objects.codec.rules import CURRENT, Rules
 
+_MAPPED_IN_HEX = re.compile(r'^::ffff:[0-9a-f]+:[0-9a-f]+(?=$|[%/])')
+"""An IPv4-mapped address as older versions of Python print it, before any scope or prefix."""
+
 
 class Converted(Form):
-    """A type that is stored as another one; see `register_type`."""
+    """A type that is stored as another one; see `register_type`.
+
+    is_ipv6: it is an IPv6 address, interface or network that is stored as its text.
+    """
 
     def __init__(
         self, annotation: Any, cls: type, conversion: Conversion[Any], find: FindForm
     ) -> None:
         super().__init__(annotation, cls.__name__)
         self.cls, self.conversion, self._find = cls, conversion, find
+        self.is_ipv6 = is_standard_text(conversion) and issubclass(cls, IPv6Address | IPv6Network)
 
     @cached_property
     def stored(self) -> Form:
@@ -79,6 +88,8 @@ class Converted(Form):
             copy = self.parse(encode(state), rules)
             if type(copy) is not type(value):
                 raise self._wrong_class(value)
+        if self.is_ipv6 and rules.dots_mapped_addresses:
+            return _MAPPED_IN_HEX.sub(_with_dots, state)
         return state
 
     def parse(self, text: Text, rules: Rules) -> Any:
@@ -102,6 +113,11 @@ class Converted(Form):
             raise
         except Exception as error:
             raise Misfit(f' cannot be loaded as {self.name}: {error!r}') from error
+
+
+def _with_dots(address: re.Match[str]) -> str:
+    """Return '::ffff:7f00:1' as '::ffff:127.0.0.1' (RFC 5952 §5)."""
+    return f'::ffff:{IPv6Address(address[0]).ipv4_mapped}'
 
 
 class Model(Converted):

@@ -37,7 +37,7 @@ from consensual.objects.codec.records import (
     TupleRecord,
 )
 from consensual.objects.codec.rules import Rules
-from consensual.objects.codec.scalars import Choice, Leaf, zone_of
+from consensual.objects.codec.scalars import Choice, Leaf, has_shared_zone
 from consensual.objects.codec.unions import Union
 
 _INTEGERS = inspect.IntType, inspect.EnumType, inspect.LiteralType
@@ -135,7 +135,8 @@ class ExactTypes:
             case Model(stored=Record() as stored):
                 return {form.cls: partial(_check_models, self._find_fields(stored))}
             case Converted():
-                return dict.fromkeys(form.loaded_classes, _check_nothing)
+                checks: Checks = dict.fromkeys(form.loaded_classes, _check_nothing)
+                return _by_form(checks) if form.is_ipv6 else checks
             case Record():
                 return self._find_record_checks(form)
         return {}
@@ -359,8 +360,7 @@ def _check_moments(check_others: Check, values: list[Any], survey: Survey) -> No
         survey.needs_form = True
         others = [each for each in values if type(each.tzinfo) is not ZoneInfo]
         samples = {each.tzinfo: each for each in values if type(each.tzinfo) is ZoneInfo}
-        for zone, sample in samples.items():
-            _require(zone_of(sample) and ZoneInfo(zone.key) is zone)
+        _require(all(map(has_shared_zone, samples.values())))
     if others:
         check_others(others, survey)
 

@@ -32,7 +32,7 @@ from consensual.objects.codec.forms import (
     encode,
 )
 from consensual.objects.codec.inspection import rewrite
-from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
+from consensual.objects.codec.rules import CURRENT, LEGACY, RULES, Rules
 from consensual.objects.codec.scalars import value_of
 
 _EMPTY_FACTORIES = bool, int, float, str, bytes, list, tuple, set, frozenset, dict
@@ -139,8 +139,8 @@ class Field:
             return OddDefault(None, b'null', Mark.NONE)
         if type(default) is float and not isfinite(default):
             return OddDefault(default, encode(repr(default)), Mark.FLOAT)
-        with suppress(ValueError):
-            return OddDefault(default, encode(self.normalise(default, CURRENT)), Mark.DEFAULT)
+        with suppress(ValueError):  # stored records are compared with this text, so it must stay
+            return OddDefault(default, encode(self.normalise(default, RULES[4])), Mark.DEFAULT)
         with suppress(ValueError):
             return OddDefault(default, encode(Json().write(default, CURRENT.exact)), Mark.JSON)
         return None

@@ -9,6 +9,7 @@ from enum import Enum, auto
 from functools import cached_property
 
 from consensual.raft import RELEASE
+from consensual.raft.handlers import current_handler
 
 
 class HookChanges(Enum):
@@ -35,6 +36,9 @@ class Rules:
     hooks_share_context: hooks run in the `decimal` context of the cluster.
     has_schemas: nodes compare their schemas, and texts have all fields. Otherwise a text can lack
         defaults, and one with an unknown field is refused.
+    checks_zone_keys: a time zone whose key does not lead to it is written as an offset.
+    dots_mapped_addresses: an IPv4-mapped address is '::ffff:127.0.0.1' on all versions of Python.
+    copies_plain_attributes: a declared exception also has the attributes that are not annotated.
 
     What depends on the use:
 
@@ -52,6 +56,9 @@ class Rules:
     hook_changes: HookChanges = HookChanges.ARE_UNDONE
     hooks_share_context: bool = True
     has_schemas: bool = True
+    checks_zone_keys: bool = True
+    dots_mapped_addresses: bool = True
+    copies_plain_attributes: bool = True
 
     is_state: bool = True
     is_new: bool = False
@@ -74,6 +81,26 @@ class Rules:
     def for_results(self) -> 'Rules':
         """These rules for writing a result."""
         return replace(self.for_calls, is_result=True)
+
+    @cached_property
+    def for_plain_results(self) -> 'Rules':
+        """Like `for_results`, for callers which read no marks, such as those of the REST API."""
+        return replace(self.for_results, has_marks=False, drops_marks=True)
+
+    @cached_property
+    def for_trials(self) -> 'Rules':
+        """These rules of a result for its trial copy, which has all marks."""
+        return replace(self, is_result=False, has_marks=True, drops_marks=False)
+
+    @cached_property
+    def refusing_unknown_fields(self) -> 'Rules':
+        """These rules for a reader that must not lose a field."""
+        return replace(self, has_schemas=False)
+
+    @cached_property
+    def at_least_version_4(self) -> 'Rules':
+        """These rules of a version, for a kind of text that the legacy versions did not have."""
+        return RULES[4] if self.is_legacy else self
 
     @cached_property
     def new(self) -> 'Rules':
@@ -107,8 +134,11 @@ class Rules:
         return replace(self.exact, keeps_numbers=False) if self.keeps_numbers else self.exact
 
 
-RULES = {4: Rules()}
+RULES = {5: Rules()}
 """By protocol version."""
+RULES[4] = replace(
+    RULES[5], checks_zone_keys=False, dots_mapped_addresses=False, copies_plain_attributes=False
+)
 RULES[3] = replace(RULES[4], is_legacy=True, has_marks=False)
 RULES[2] = replace(
     RULES[3], keeps_numbers=False, hook_changes=HookChanges.GO_TO_COPIES, hooks_share_context=False
@@ -118,7 +148,16 @@ RULES[1] = replace(RULES[2], hook_changes=HookChanges.COUNT, has_schemas=False)
 
 def rules_of(protocol: int) -> Rules:
     """Return the rules of a protocol version. One without a row has those of the one before."""
-    return RULES[max(each for each in RULES if each <= protocol)]
+    return RULES.get(protocol) or RULES[max(each for each in RULES if each <= protocol)]
+
+
+def rules_of_running_command() -> Rules:
+    """Return the rules for values that the running command makes; `CURRENT` if none runs."""
+    call = current_handler.get()
+    if call is None or not call.is_active:
+        return CURRENT
+    protocol = call.protocol_version
+    return LEGACY if protocol <= 3 else rules_of(protocol)
 
 
 CURRENT = rules_of(RELEASE)

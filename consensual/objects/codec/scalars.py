@@ -211,7 +211,7 @@ class Moment(Leaf):
         if is_usual and type(value) is self.moment_class and not (value.fold or self.is_limited):
             return msgspec.to_builtins(value)
         fold = _FOLD if value.fold and rules.has_marks else ''
-        key = zone_of(value)
+        key = _portable_key_of(value) if rules.checks_zone_keys else _key_of(value)
         if key is None or not rules.has_marks:
             # In a repeated hour, Python finds a date unequal to all dates of other zones.
             offset = value.utcoffset()
@@ -249,10 +249,32 @@ class Moment(Leaf):
         )
 
 
-def zone_of(moment: datetime | time) -> str | None:
-    """Return the key by which other hosts find the time zone of a value; None if there is none."""
+def has_shared_zone(moment: datetime | time) -> bool:
+    """Return whether a value has the very `ZoneInfo` that its copy would get."""
+    key = _portable_key_of(moment)
+    return key is not None and ZoneInfo(key) is moment.tzinfo
+
+
+def _key_of(moment: datetime | time) -> str | None:
     zone = moment.tzinfo
     return zone.key if isinstance(zone, ZoneInfo) and zone.key != _HOST_ZONE else None
+
+
+def _portable_key_of(moment: datetime | time) -> str | None:
+    """Return the key by which other hosts find the time zone of a value; None if there is none.
+
+    `ZoneInfo.from_file` takes any key. For example, the package tzlocal passes 'local'.
+    """
+    key = _key_of(moment)
+    if not isinstance(key, str):
+        return None
+    try:
+        zone = _find_zone(key)
+    except Misfit:
+        return None
+    if zone is moment.tzinfo or moment.replace(tzinfo=zone).utcoffset() == moment.utcoffset():
+        return key
+    return None
 
 
 def _find_zone(key: str) -> ZoneInfo:

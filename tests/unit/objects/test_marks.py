@@ -1,9 +1,11 @@
 """Time zones, and defaults that do not fit, are kept from protocol version 4 on."""
 
+import struct
 import sys
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
+from io import BytesIO
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -16,6 +18,7 @@ import pytest
 from consensual import command, context, direct
 from consensual.objects.codec.comparison import FEW
 from consensual.objects.machine import ObjectMachine
+from consensual.raft.errors import ProcessorFailed
 from tests.unit.objects.clusters import one_node, use_protocol
 from tests.unit.objects.holders import Replica, exactly
 
@@ -54,6 +57,24 @@ def test_committed_zone_that_this_host_lacks_is_named() -> None:
         replica.apply(replica.send(NINE).replace('Berlin', 'Atlantis'))
 
 
+def in_zone_from_file(key: str | None) -> datetime:
+    """Return `NINE` in a zone that is always an hour ahead of UTC (RFC 8536 §3)."""
+    data = struct.pack('>4s16x6llBB4s', b'TZif', 0, 0, 0, 0, 1, 4, 3600, 0, 0, b'CET')
+    return NINE.replace(tzinfo=ZoneInfo.from_file(BytesIO(data), key))
+
+
+@pytest.mark.parametrize('protocol', [3, 4, 5])
+@pytest.mark.parametrize('key', [None, 'local', '/etc/localtime', '', 'Asia/Tokyo'])
+def test_date_in_a_zone_from_a_file_is_sent_with_its_offset(key: str | None, protocol: int) -> None:
+    replica = Replica(datetime, protocol=protocol)
+    copy = replica.add(in_zone_from_file(key))
+    assert (copy, str(copy.tzinfo)) == (NINE, 'UTC+01:00')
+
+
+def test_zone_from_a_file_is_kept_if_its_key_fits() -> None:
+    assert exactly(Replica(datetime).add(in_zone_from_file('Europe/Berlin'))) == exactly(NINE)
+
+
 @dataclass
 class Calendar:
     days: list[datetime] = field(default_factory=list)
@@ -61,6 +82,10 @@ class Calendar:
     @command
     def add(self, day: datetime) -> None:
         self.days.append(day)
+
+    @command
+    def add_local(self) -> None:
+        direct(self.add)(in_zone_from_file('local'))
 
     @command
     def plan(self) -> None:
@@ -82,6 +107,19 @@ async def test_calls_inside_of_commands_follow_the_active_version(
         await calendar.add(NINE)
         await calendar.plan()
         assert await calendar.zones() == {zone}
+
+
+@pytest.mark.asyncio
+async def test_command_can_pass_a_zone_from_a_file_except_in_entries_of_version_4(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with one_node(calendar := Calendar()):
+        await calendar.add_local()
+        assert calendar.days == [NINE]
+    use_protocol(monkeypatch, 4)
+    async with one_node(calendar := Calendar()):
+        with pytest.raises(ProcessorFailed):
+            await calendar.add_local()
 
 
 @pytest.mark.asyncio
