@@ -75,7 +75,8 @@ def command(
     unless: a condition under which a call waits neither for `when` nor for its turn, such as that
         it is a duplicate. Calls take turns if they give `when` equal arguments.
     raises: a class of exceptions, or several. The caller gets a copy of such an exception, with its
-        `args` and annotated attributes, instead of `ProcessorFailed`. It is not logged.
+        `args` and the attributes that are annotated or plain JSON, instead of `ProcessorFailed`. It
+        is not logged.
     urgent: under overload, the command overtakes those that wait for admission. This is for cheap
         commands that renew or release something.
 

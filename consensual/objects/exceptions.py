@@ -6,6 +6,7 @@ without the declaration. The caller builds only a class that its own method decl
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import KW_ONLY, InitVar
 from functools import cached_property
 from typing import Any, ClassVar, ParamSpec, TypeVar, get_origin
@@ -15,6 +16,8 @@ from msgspec import Raw, Struct, json
 from consensual._host.logs import describe_error
 from consensual._parts import annotations_of
 from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.inspection import attributes_of
+from consensual.objects.codec.rules import rules_of_running_command
 from consensual.raft.built_in import BEYOND_QUOTA
 from consensual.raft.errors import ConsensualError, Overloaded, ProcessorFailed
 from consensual.raft.parameters import SIZE_LIMIT
@@ -36,12 +39,14 @@ class ExceptionData(Struct, frozen=True, omit_defaults=True):
 
     name: that of the declared class.
     typed_args: for each position in `args` that is no plain JSON, the attribute with that value.
+    unannotated: the attributes that are plain JSON, so that a caller needs no annotation for them.
     """
 
     name: str
     args: list[Raw]
     attributes: dict[str, Raw]
     typed_args: dict[int, str] = {}
+    unannotated: list[str] = []
 
 
 class DeclaredClass:
@@ -60,31 +65,57 @@ class DeclaredClass:
 
     def write(self, error: Exception) -> str:
         """Return `ExceptionData` as JSON text. Raises `ValueError` if a copy would differ."""
+        # Sessions store the text, and a retry must get the same one from nodes of all releases.
+        rules = rules_of_running_command().at_least_version_4
         values = {name: getattr(error, name) for name in self._attributes if hasattr(error, name)}
         data = ExceptionData(self._cls.__name__, [], {})
         for name, value in values.items():
-            data.attributes[name] = Raw(self._attributes[name].encode(value, is_complete=True))
+            data.attributes[name] = Raw(
+                self._attributes[name].encode(value, rules, is_complete=True)
+            )
         for position, argument in enumerate(error.args):
             try:
-                data.args.append(Raw(self._argument.encode(argument, is_complete=True)))
+                data.args.append(Raw(self._argument.encode(argument, rules, is_complete=True)))
             except ValueError:
                 names = [name for name, value in values.items() if value is argument]
                 if not names:
                     raise
                 data.args.append(data.attributes[names[0]])
                 data.typed_args[position] = names[0]
-        text = json.encode(data)
-        if len(text) > SIZE_LIMIT:
-            raise ValueError(f'it has {len(text)} bytes as JSON, and the limit is {SIZE_LIMIT}')
-        return text.decode()
+        size = len(json.encode(data))
+        if size > SIZE_LIMIT:
+            raise ValueError(f'it has {size} bytes as JSON, and the limit is {SIZE_LIMIT}')
+        if rules.copies_plain_attributes:
+            self._add_unannotated(error, data, room=SIZE_LIMIT - size)
+        return json.encode(data).decode()
+
+    def _add_unannotated(self, error: Exception, data: ExceptionData, room: int) -> None:
+        """Add the other attributes that are plain JSON, the small ones first, up to `room` bytes.
+
+        One that does not fit is no error, because users cannot change another package's class.
+        """
+        texts = {}
+        for name, value in attributes_of(error).items():
+            if name not in self._attributes:
+                with suppress(Exception):  # also of its `repr`, which the refusal calls
+                    texts[name] = Raw(self._argument.encode(value, is_complete=True))
+        for name in sorted(texts, key=lambda name: (len(texts[name]), name)):
+            room -= len(json.encode([{name: texts[name]}, {'unannotated': [name]}]))
+            if room < 0:
+                return
+            data.attributes[name] = texts[name]
+            data.unannotated.append(name)
 
     def build(self, data: ExceptionData) -> Exception:
         """Return the exception. `__init__` does not run: its parameters need not be `args`."""
         error = self._cls.__new__(self._cls)
+        for name in data.unannotated:
+            with suppress(AttributeError):  # a subclass has set what is read-only in this class
+                Exception.__setattr__(error, name, json.decode(data.attributes[name]))
         values = {
             name: copier.restore(bytes(data.attributes[name]))
             for name, copier in self._attributes.items()
-            if name in data.attributes
+            if name in data.attributes and name not in data.unannotated
         }
         args = [json.decode(each) for each in data.args]
         for position, name in data.typed_args.items():

@@ -22,8 +22,9 @@ from consensual import (
 )
 from consensual._parts import find_method
 from consensual.raft.errors import LeaseLost, NoLeader, ProcessorFailed
+from consensual.raft.parameters import SIZE_LIMIT
 from consensual.testing.free_ports import free_url
-from tests.unit.objects.clusters import one_node, three_nodes
+from tests.unit.objects.clusters import one_node, three_nodes, use_protocol
 
 
 class SoldOut(Exception):
@@ -202,3 +203,65 @@ def test_declaration_that_cannot_work_is_refused(raises):
         @command(raises=raises)
         def buy(self) -> None:
             self.clear()
+
+
+class Rejected(Exception):
+    __slots__ = ('status',)
+
+    def __init__(self, *, size):
+        self.body = 'x' * size
+        self.status = 404
+        self._headers = {'vary': ['accept']}
+        self.connection = object()
+
+    def __str__(self):
+        return f'{self.status} {self._headers}'
+
+
+class Gate:
+    @command(raises=Rejected)
+    def enter(self, size: int) -> None:
+        raise Rejected(size=size)
+
+    @query(raises=Rejected)
+    def look(self, size: int) -> None:
+        raise Rejected(size=size)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize('name', ['enter', 'look'])
+@pytest.mark.parametrize(('size', 'body'), [(1, {'body': 'x'}), (SIZE_LIMIT - 20, {})])
+async def test_copy_has_the_plain_attributes_for_which_there_is_room(name, size, body):
+    async with one_node(gate := Gate()):
+        with pytest.raises(Rejected) as caught:
+            await getattr(gate, name)(size)
+    assert str(caught.value) == "404 {'vary': ['accept']}"
+    assert vars(caught.value) == {'_headers': {'vary': ['accept']}, **body}
+
+
+@pytest.mark.asyncio
+async def test_outcome_is_that_of_release_4_while_its_version_is_active(monkeypatch):
+    use_protocol(monkeypatch, 4)
+    async with one_node(Gate()) as cluster:
+        with pytest.raises(ProcessorFailed) as caught:
+            await cluster.node.execute('enter', {'size': 1})
+    assert caught.value.declared == '{"name":"Rejected","args":[],"attributes":{}}'
+
+
+@pytest.mark.asyncio
+async def test_attribute_that_only_the_node_annotates_does_not_arrive_with_another_type():
+    class Caller:
+        @command(raises=type('TooDear', (Exception,), {}))
+        def buy(self) -> None:
+            pass
+
+    class Seller:
+        @command(raises=TooDear)
+        def buy(self) -> None:
+            raise TooDear(price=Decimal(2))
+
+    async with one_node(Seller()) as cluster:
+        with pytest.raises(ProcessorFailed) as caught:
+            await cluster.node.execute('buy', {})
+    error = find_method(Caller, 'buy').unpack_failure(caught.value)
+    assert (type(error).__name__, vars(error)) == ('TooDear', {})
