@@ -7,7 +7,7 @@ and no node can get another result from them.
 import sys
 from collections.abc import Iterator
 from datetime import date, datetime
-from inspect import get_annotations
+from inspect import get_annotations, ismemberdescriptor
 from ipaddress import (
     IPv4Address,
     IPv4Interface,
@@ -126,6 +126,11 @@ class StoredModel:
         self._fields = dict(cls.model_fields)
         self._private = [*cls.__private_attributes__]
         self._has_extra = cls.model_config.get('extra') == 'allow'
+        # With `__pydantic_extra__: dict[str, int] = Field(init=False)`, that attribute is in
+        # `__dict__`, which `__setstate__` replaces after it has set the attribute.
+        self._hides_extra_slot = not (
+            cls.__pydantic_root_model__ or ismemberdescriptor(cls.__pydantic_extra__)
+        )
         flags: Any = TypedDict('Flags', dict.fromkeys(self._fields, bool), total=False)  # type: ignore[misc]
         fields = [*self._declared_fields(), ('model__set', flags | None, None)]
         if self._has_extra:
@@ -177,15 +182,18 @@ class StoredModel:
         private = {
             name: value for name in self._private if (value := getattr(stored, name)) is not UNSET
         }
+        extra = getattr(stored, 'model__extra', None)
         model = self._cls.__new__(self._cls)
         model.__setstate__(
             {
                 '__dict__': values,
                 '__pydantic_fields_set__': names.union(getattr(stored, 'model__extra_set', ())),
-                '__pydantic_extra__': getattr(stored, 'model__extra', None),
+                '__pydantic_extra__': extra,
                 '__pydantic_private__': private if self._private else None,
             }
         )
+        if self._hides_extra_slot:
+            vars(model).setdefault('__pydantic_extra__', extra)
         if self._private and model.__pydantic_private__ is None:  # a `RootModel` ignores them
             object.__setattr__(model, '__pydantic_private__', private)
         return model

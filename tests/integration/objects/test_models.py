@@ -283,3 +283,18 @@ def test_json_gives_the_values_of_an_enum_but_old_data_keeps_its_members() -> No
         replica = Replica(Palette, protocol=protocol)
         replica.apply(replica.admit('{"value":{"colours":["red"]}}'))
         assert Replica(Palette).restore(replica.capture())[0].colours == [colour]
+
+
+class Scores(BaseModel, extra='allow'):
+    __pydantic_extra__: dict[str, int] = Field(init=False)
+    name: str = ''
+
+
+class ClosedScores(Scores, extra='ignore'):
+    pass
+
+
+@pytest.mark.parametrize('count', [1, SIZE + 1])
+@pytest.mark.parametrize('cls', [Scores, ClosedScores])
+def test_model_with_typed_extra_fields_stays_as_it_is(cls: Any, count: int) -> None:
+    check_all_ways(cls, *(cls(name='ann', chess=number) for number in range(count)))
