@@ -13,6 +13,7 @@ from enum import Enum
 from functools import cache, partial
 from itertools import chain, compress, repeat
 from operator import attrgetter, is_, itemgetter
+from re import Pattern
 from typing import Any
 
 from msgspec import Struct
@@ -25,6 +26,7 @@ from consensual.objects.codec.inspection import (
     attributes_of,
     caches_of,
     is_cached,
+    is_record,
     slots_of,
 )
 from consensual.objects.codec.models import explain_unstored, is_frozen_model
@@ -60,7 +62,7 @@ def is_small(value: Any) -> bool:
                     columns += map(list, _columns_of_containers(values, kind))
             elif kind is Batches:
                 return False
-            elif kind not in CONSTANTS and not issubclass(kind, Enum):
+            elif kind not in CONSTANTS and is_record(kind):  # not a logger that a hook has set
                 names = _names_of(values[0])
                 count += len(values) * len(names)
                 columns += [[*map(getattr, values, repeat(name), repeat(None))] for name in names]
@@ -110,6 +112,8 @@ def _are_exact(
             for kind in kinds
         )
     kind: Any = kinds.pop()
+    if not issubclass(kind, Enum | tuple | frozenset) and any(map(is_, values, copies)):
+        return False  # see `Comparison._note_shared`
     if dump := dump_of(kind):
         objects.append(values)
         dumps += (own := [*map(dump, values)])
@@ -205,6 +209,7 @@ class Comparison:
     owners: for the id of each object that was found already, the name of its place in the state.
     is_lenient: allow what earlier releases have allowed in an initial state: a frozen record or a
         hashable model in two places, and a model with undeclared attributes.
+    allows_shared: the value and its copy can contain the very same object; see `_note_shared`.
     on_cache: gets the name of each `cached_property` whose dict, list or set the copy lacks.
     """
 
@@ -213,6 +218,7 @@ class Comparison:
         owners: Mapping[int, str] | None = None,
         *,
         is_lenient: bool = False,
+        allows_shared: bool = True,
         on_cache: Callable[[str], None] = lambda _: None,
     ) -> None:
         self._on_cache = on_cache
@@ -220,6 +226,8 @@ class Comparison:
         for each, name in (owners or {}).items():
             self._places.add([each], name)
         self._is_lenient = is_lenient
+        self._allows_shared = allows_shared
+        self._shared: set[int] = set()
         self._name = ''
         self._dumps: list[Any] = []  # `Places` has their ids, which must not be used again
 
@@ -281,7 +289,9 @@ class Comparison:
         kind = type(value)
         if kind is not type(copy):
             raise self._difference(value, copy)
-        if kind not in CONSTANTS and (dump := dump_of(kind)):
+        if value is copy and self._allows_shared and not _is_constant(kind):
+            self._note_shared(value)
+        elif kind not in CONSTANTS and (dump := dump_of(kind)):
             self.check_owners(self._name, [value])
             self.keep(own := dump(value))
             self._compare(own, dump(copy))
@@ -294,6 +304,16 @@ class Comparison:
         else:
             self.check_owners(self._name, [value])
             self._compare_contents(value, copy)
+
+    def _note_shared(self, value: object) -> None:
+        """Accept an object of the process, such as a logger, that a hook gives to each copy.
+
+        Restored records share it in the same way. It counts as one place, so the state cannot also
+        store it: there, a restore would make another object.
+        """
+        if id(value) not in self._shared:
+            self._shared.add(id(value))
+            self.check_owners(self._name, [value])
 
     def _compare_contents(self, value: Any, copy: Any) -> None:
         parts, copies = _parts_of(value, copy)
@@ -312,6 +332,10 @@ class Comparison:
 
     def _difference(self, value: Any, copy: Any) -> ValueError:
         return ValueError(self._name + difference(value, copy))
+
+
+def _is_constant(kind: type) -> bool:
+    return kind in CONSTANTS or issubclass(kind, Enum | datetime | time)
 
 
 def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
@@ -345,4 +369,4 @@ def _is_frozen(kind: Any) -> bool:
         return bool(parameters.frozen)
     if properties := getattr(kind, '__attrs_props__', None):  # since attrs 25.4
         return bool(properties.is_frozen)
-    return issubclass(kind, tuple | frozenset)
+    return issubclass(kind, tuple | frozenset | Pattern)

@@ -155,6 +155,11 @@ def is_attrs(cls: Any) -> bool:
     return hasattr(cls, '__attrs_attrs__') and not hasattr(cls, '__dataclass_fields__')
 
 
+def is_record(cls: type) -> bool:
+    """Return whether it is a dataclass, a class of attrs, or a `Struct`."""
+    return hasattr(cls, '__dataclass_fields__') or is_attrs(cls) or issubclass(cls, Struct)
+
+
 def is_cached(type_: type, name: str) -> bool:
     """Return whether an attribute is a `cached_property`, which a copy computes by itself."""
     return isinstance(getattr(type_, name, None), cached_property)

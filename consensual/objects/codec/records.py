@@ -237,8 +237,10 @@ class Record(Form):
         written = [*state.values()] if self.is_array else state
         copy = self.parse(encode(written), rules) if misfits else None
         for field, error in misfits.items():
+            # Outcomes of commands depend on this, so it accepts no more than it ever did.
+            comparison = Comparison(allows_shared=False)
             try:
-                Comparison().check('', getattr(record, field.name), getattr(copy, field.name))
+                comparison.check('', getattr(record, field.name), getattr(copy, field.name))
             except ValueError:
                 raise error from None
         return written

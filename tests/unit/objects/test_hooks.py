@@ -1,9 +1,12 @@
 """What is stored is restored as it was, whatever the hooks of its class say now."""
 
+import logging
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Annotated, Any, NamedTuple, Optional
+from zoneinfo import ZoneInfo
 
 import attrs
 import pytest
@@ -17,6 +20,8 @@ from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import text_for_log
+from tests.support.work import count_calls
+from tests.unit.objects.holders import Replica
 from tests.unit.objects.test_machine import apply
 
 
@@ -340,3 +345,52 @@ def test_protocol_2_puts_back_an_attrs_record_around_a_changed_dataclass() -> No
         '{"price":1,"part":{"price":1}}', RULES[2]
     )
     assert (bundle.price, bundle.part.price) == (1, 1)
+
+
+RATES = {'tea': [7]}
+HELPERS: dict[str, Any] = {
+    'nothing': lambda: None,
+    'regex': lambda: re.compile('a+'),
+    'logger': lambda: logging.getLogger(__name__),
+    'adapter': lambda: logging.LoggerAdapter(logging.getLogger(__name__)),
+    'zone': lambda: ZoneInfo('Europe/Berlin'),
+    'function': lambda: len,
+    'table': lambda: RATES,
+}
+
+
+@dataclass
+class Helped:
+    name: str
+
+    def __post_init__(self) -> None:
+        self.helper = HELPERS[self.name]()
+
+
+@pytest.mark.parametrize('count', [2, 20])
+@pytest.mark.parametrize('name', HELPERS)
+def test_hook_can_give_the_same_object_to_all_records(name: str, count: int) -> None:
+    replica = Replica(Helped)
+    for _ in range(count):
+        replica.add(Helped(name))
+    re.purge()  # as after 512 other patterns
+    restored = Replica(Helped).restore(replica.capture())
+    assert [repr(each.helper) for each in restored] == [repr(HELPERS[name]())] * count
+
+
+def test_capture_does_not_search_through_the_logger_of_each_record() -> None:
+    work = {}
+    for name in 'function', 'logger':
+        replica = Replica(Helped)
+        replica.state.values = [Helped(name) for _ in range(50)]
+        with count_calls() as work[name]:
+            replica.capture()
+    assert work['logger'][0] < 2 * work['function'][0]
+
+
+@pytest.mark.parametrize('step', [1, -1])
+def test_object_that_a_hook_shares_cannot_also_be_stored(step: int) -> None:
+    replica = Replica(Helped | dict[str, list[int]])
+    replica.state.values = [Helped('table'), RATES][::step]
+    with pytest.raises(ValueError, match='two objects'):
+        replica.capture()
