@@ -15,7 +15,14 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
-from consensual.objects.codec.inspection import annotation_of, class_of, walk
+from consensual.objects.codec.inspection import (
+    annotation_of,
+    attributes_of,
+    class_of,
+    container_base_of,
+    field_names_of,
+    walk,
+)
 from consensual.raft.schema.downgrade import sort_set
 
 T = TypeVar('T')
@@ -97,10 +104,25 @@ def can_lack_defaults(types: Iterable[Any]) -> bool:
 
 def copy_default(value: T, type_: Any) -> T:
     """Return a default as other nodes would decode it: with `price: float = 0`, this is 0.0."""
+    if _has_container_record(value):
+        return value
     try:
         return msgspec.json.decode(_encode(value), type=type_)  # type: ignore[no-any-return]
     except (TypeError, ValueError):  # the default does not fit, as in `name: str = None`
         return value
+
+
+def _has_container_record(value: Any) -> bool:
+    """Return whether a default has a record that msgspec must not make; see `container_base_of`."""
+    kind: Any = type(value)
+    if container_base_of(kind):
+        return True
+    if isinstance(value, dict):
+        return any(map(_has_container_record, value.values()))
+    if isinstance(value, list | tuple | set | frozenset):
+        return any(map(_has_container_record, value))
+    own = attributes_of(value)
+    return any(_has_container_record(own.get(name)) for name in field_names_of(kind))
 
 
 def describe_state(

@@ -35,7 +35,7 @@ def find_divisible(form: Form) -> Form | None:
         case Record() if is_dataclass(form.cls) or issubclass(form.cls, Struct):
             # It must be written as a dict of all fields, and restored without its code.
             is_special = form.is_array or form.tag or form.omits_defaults or form.hooks
-            return None if is_special else form
+            return None if is_special or form.container_base else form
     return form if isinstance(form, Converted) else None
 
 

@@ -25,6 +25,7 @@ from consensual.objects.codec.inspection import (
     ORIGIN,
     attributes_of,
     caches_of,
+    container_base_of,
     is_cached,
     is_record,
     slots_of,
@@ -122,6 +123,8 @@ def _are_exact(
         return values == copies
     if issubclass(kind, datetime | time):
         return values == copies and [*map(_zone_of, values)] == [*map(_zone_of, copies)]
+    if container_base_of(kind):
+        return False
     objects.append(values)
     if issubclass(kind, _CONTAINERS) and [*map(len, values)] != [*map(len, copies)]:
         return False
@@ -340,6 +343,8 @@ def _is_constant(kind: type) -> bool:
 
 def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
     """Return what a value and its copy contain, in the same order."""
+    if container_base_of(type(value)):  # its form has compared the items
+        return _attributes_of_both(value, copy)
     if isinstance(value, dict):
         return [*value, *value.values()], [*copy, *copy.values()]
     if isinstance(value, set | frozenset):
@@ -347,7 +352,12 @@ def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
         return [*value], [copies.get(part) for part in value]
     if isinstance(value, list | tuple):
         return [*value], [*copy]
-    attributes, others = attributes_of(value), attributes_of(copy)
+    return _attributes_of_both(value, copy)
+
+
+def _attributes_of_both(value: object, copy: object) -> tuple[list[Any], list[Any]]:
+    attributes = attributes_of(value)
+    others = attributes_of(copy)
     if [*attributes] == [*others]:
         return [*attributes.values()], [*others.values()]
     is_attrs = hasattr(type(value), '__attrs_attrs__')  # the encoder writes all public attributes

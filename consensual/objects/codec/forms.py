@@ -117,9 +117,11 @@ class Form:
     kinds: see `KINDS`; None if it can be written as any of them.
     is_foreign: the annotation was reached through an alias that msgspec cannot follow.
     hooks: the user's functions that are called with a new record; see `hooks`.
+    container_base: `dict` for a dataclass that inherits from it; see `container_base_of`.
     """
 
     cls: Any = None
+    container_base: Any = None
     stand_ins: tuple[type, ...] = ()
     verbatim: frozenset[type] = frozenset()
     kinds: frozenset[str] | None = None
@@ -210,7 +212,12 @@ class Form:
 
     @cached_property
     def is_native(self) -> bool:
-        """Whether msgspec handles the annotation.
+        """Whether msgspec handles the annotation and its values."""
+        return self.has_native_types and not any(each.container_base for each in self.tree)
+
+    @cached_property
+    def has_native_types(self) -> bool:
+        """Whether msgspec accepts the annotation. The texts of stored schemas depend on this.
 
         msgspec is not asked: when it rejects a recursive class, it may cache a part of it.
         """

@@ -27,7 +27,7 @@ So `Copier.restore` tries that first.
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import Enum
-from functools import cache, partial
+from functools import partial
 from typing import Any
 
 from msgspec import UNSET
@@ -35,7 +35,7 @@ from msgspec import UNSET
 from consensual.objects.codec.canonical import CONSTANTS, describe_state
 from consensual.objects.codec.fields import Field
 from consensual.objects.codec.forms import Misfit, decode, encode
-from consensual.objects.codec.inspection import attributes_of, is_attrs, set_field
+from consensual.objects.codec.inspection import attributes_of, field_names_of, set_field
 from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
 
 Hook = Callable[[Any], object]
@@ -112,15 +112,8 @@ def _remember(value: Any, undo: list[Callable[[], object]]) -> None:
     elif not issubclass(kind, tuple | frozenset):
         # Only the fields: other attributes may form a cycle.
         own = attributes_of(value)
-        fields = {name: own[name] for name in _field_names(kind) if name in own}
+        fields = {name: own[name] for name in field_names_of(kind) if name in own}
         undo += [partial(set_field, value, name, item) for name, item in fields.items()]
         items = fields.values()
     for item in items:
         _remember(item, undo)
-
-
-@cache
-def _field_names(kind: Any) -> tuple[str, ...]:
-    if is_attrs(kind):
-        return tuple(field.name for field in kind.__attrs_attrs__)
-    return (*getattr(kind, '__struct_fields__', ()), *getattr(kind, '__dataclass_fields__', ()))

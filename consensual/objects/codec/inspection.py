@@ -1,5 +1,6 @@
 """Reads the types, annotations and attributes of records, such as dataclasses."""
 
+from collections import deque
 from collections.abc import Callable, Iterator
 from functools import cache, cached_property
 from inspect import get_annotations
@@ -160,6 +161,31 @@ def is_record(cls: type) -> bool:
     return hasattr(cls, '__dataclass_fields__') or is_attrs(cls) or issubclass(cls, Struct)
 
 
+@cache
+def container_base_of(cls: Any) -> Any:
+    """Return the container from which a record inherits, if only that can allocate it; else None.
+
+    msgspec's decoder skips `__new__`, and the first use of such an object crashes the interpreter.
+    """
+    if not is_record(cls):
+        return None
+    return next((base for base in (dict, set, frozenset, deque) if issubclass(cls, base)), None)
+
+
+def allocate(cls: type) -> Any:
+    """Return an object of a dataclass or attrs class without fields. No code of the user runs."""
+    base: Any = container_base_of(cls) or object
+    return base.__new__(cls)
+
+
+@cache
+def field_names_of(kind: Any) -> tuple[str, ...]:
+    """Return the names of the fields of a record; none for any other class."""
+    if is_attrs(kind):
+        return tuple(field.name for field in kind.__attrs_attrs__)
+    return (*getattr(kind, '__struct_fields__', ()), *getattr(kind, '__dataclass_fields__', ()))
+
+
 def is_cached(type_: type, name: str) -> bool:
     """Return whether an attribute is a `cached_property`, which a copy computes by itself."""
     return isinstance(getattr(type_, name, None), cached_property)
@@ -207,7 +233,7 @@ def copy_without_code(value: Any) -> Any:
         return twin
     of_attrs = [field.name for field in getattr(kind, '__attrs_attrs__', ())]
     if fields := getattr(kind, '__dataclass_fields__', of_attrs):
-        twin = object.__new__(kind)
+        twin = allocate(kind)
         for name, item in attributes_of(value).items():  # other attributes may form a cycle
             object.__setattr__(twin, name, copy_without_code(item) if name in fields else item)
         return twin

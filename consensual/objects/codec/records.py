@@ -29,7 +29,9 @@ from consensual.objects.codec.forms import (
 )
 from consensual.objects.codec.hooks import Undo, run_hooks, text_of
 from consensual.objects.codec.inspection import (
+    allocate,
     annotation_of,
+    container_base_of,
     copy_without_code,
     hints_of,
     is_attrs,
@@ -77,6 +79,7 @@ class Record(Form):
         self.declared = self.cls = get_origin(annotation) or annotation
         super().__init__(annotation, self.cls.__name__)
         self._find = find
+        self.container_base = container_base_of(self.cls)
 
     def _declare_fields(self) -> Iterator[Field]:
         raise NotImplementedError
@@ -189,7 +192,7 @@ class Record(Form):
                     state |= self._write_misfit(field, item, error, rules)
             elif not field.can_be_missing:
                 raise Misfit(f' is missing required field `{key}` of {self.name}')
-        if MARKS in state or self.is_array or misfits:
+        if MARKS in state or self.is_array or misfits or self.container_base:
             return self._finish(value, state, misfits, rules)
         return state
 
@@ -235,7 +238,14 @@ class Record(Form):
         """Return what is written. Raises a misfit, unless the class converts a copy alike."""
         self.put_marks_last(state)
         written = [*state.values()] if self.is_array else state
-        copy = self.parse(encode(written), rules) if misfits else None
+        if not misfits and not self.container_base:
+            return written
+        copy = self.parse(encode(written), rules)
+        if self.container_base and not self.container_base.__eq__(record, copy):
+            raise Misfit(
+                f' contains a {self.name} whose copy would have other items, because only its '
+                'fields are stored: keep the items in a field, or use consensual.register_type'
+            )
         for field, error in misfits.items():
             # Outcomes of commands depend on this, so it accepts no more than it ever did.
             comparison = Comparison(allows_shared=False)
@@ -370,7 +380,7 @@ class DataclassRecord(ObjectRecord):
 
     def make(self, values: dict[str, Any], rules: Rules) -> Any:
         """See `Record.make`."""
-        record = object.__new__(self.cls)
+        record = allocate(self.cls)
         self._fill(record, values, rules)
         run_hooks(self.hooks, record, rules)
         return record
@@ -427,7 +437,7 @@ class AttrsRecord(ObjectRecord):
 
     def make(self, values: dict[str, Any], rules: Rules) -> Any:
         """See `Record.make`."""
-        record = object.__new__(self.cls)
+        record = allocate(self.cls)
         has_copies = rules.hook_changes is HookChanges.GO_TO_COPIES and not rules.is_new
         is_silent = has_copies and self._contains_post_init
         run_hooks(() if is_silent else self._early, record, rules)

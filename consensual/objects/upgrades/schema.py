@@ -233,7 +233,7 @@ class Description:
         if form is not None and tagged is not None:
             key = form.annotation, tagged.form.annotation, tagged.rivals, tagged.tag
         elif form is not None:
-            key = form.annotation, form.is_native
+            key = form.annotation, form.has_native_types
         if key in self._positions:
             return self._positions[key]
         position = self._add(key, None)  # now, because the class can contain itself
@@ -283,7 +283,7 @@ def _order(member: Member) -> str:
     match member:
         case Tagged():
             return f'tagged {member.tag}'
-        case RecordForm() if member.is_native:
+        case RecordForm() if member.has_native_types:
             return f'record {member.tag and member.tag[1]!r}'
         case RecordForm() | Converted() | Pairs() | EnumLiteral():
             return f'form {sorted(member.kinds or ())} {getattr(member, "tag", None)}'
@@ -303,7 +303,8 @@ def _describe_enum(type_: Any) -> Enum:
 def _text_of_field(field: FieldForm, untagged: RecordForm | None) -> str:
     if field.is_required:
         return REQUIRED
-    if untagged is not None and untagged.is_native:  # stored schemas ignore its type arguments here
+    if untagged is not None and untagged.has_native_types:
+        # Stored schemas ignore its type arguments here.
         return _text_of(default_of(field), annotation_of(untagged.declared, field.name), OPTIONAL)
     return _text_of(default_of(field), field.form, OPTIONAL)
 
@@ -319,7 +320,7 @@ def _text_of(default: Default | None, annotation: Any, otherwise: str = REQUIRED
         return ANY
     try:
         if isinstance(annotation, Form):
-            if not annotation.is_native:
+            if not annotation.has_native_types:
                 return encode_sorted(annotation.write(default.make(), LEGACY.for_calls)).decode()
             annotation = annotation.annotation
         value = copy_default(default.make(), annotation)
