@@ -2,9 +2,10 @@
 
 import typing
 from collections import abc
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from enum import Enum
 from functools import partial
+from threading import RLock
 from types import NoneType, UnionType
 from typing import (
     Annotated,
@@ -21,7 +22,7 @@ from typing import (
 from msgspec import Meta, UnsetType, inspect
 
 from consensual.objects.codec.containers import Items, Json, Mapping, Pairs, Tuple
-from consensual.objects.codec.conversions import find_conversion, is_stored_model
+from consensual.objects.codec.conversions import find_conversion, forms_of_classes, is_stored_model
 from consensual.objects.codec.converted import Converted, Model
 from consensual.objects.codec.forms import Form
 from consensual.objects.codec.inspection import KEYS, LIMITS, substitute
@@ -43,6 +44,9 @@ _UNIONS = typing.Union, UnionType
 _QUALIFIERS = Final, typing.Required, typing.NotRequired
 _JSON_SCALARS = NoneType, bool, int, float, str, Any
 
+_building = RLock()
+"""Threads share the forms of classes, and each form must get its parts only once."""
+
 
 class UnknownType(TypeError):
     """An annotation has a class that is neither known nor registered."""
@@ -51,8 +55,9 @@ class UnknownType(TypeError):
 def find_form(annotation: Any) -> Form:
     """Return the form of an annotation. Raises `TypeError` if its values cannot be replicated."""
     try:
-        form = FormFinder().find(annotation)
-        _ = form.tree  # raise now, and not at the first value
+        with _building:
+            form = FormFinder(forms_of_classes).find(annotation)
+            _ = form.tree  # raise now, and not at the first value
     except NameError as error:
         raise TypeError(str(error)) from error
     except RecursionError:
@@ -103,15 +108,15 @@ def _resolve(annotation: Any) -> _Resolved:
 
 
 class FormFinder:
-    """Finds forms. It keeps those of classes, because a class can contain itself.
+    """Finds forms. It builds that of each class once, and keeps it in `classes`.
 
     Several methods take `is_titled`: the annotation is inside of one with a title or description
     in `msgspec.Meta`. Earlier releases did not check such types, so all that msgspec can do with
     them must stay as it is.
     """
 
-    def __init__(self) -> None:
-        self._classes: dict[tuple[Any, bool, bool], Form] = {}
+    def __init__(self, classes: dict[Hashable, Form]) -> None:
+        self._classes = classes
 
     def find(self, annotation: Any, is_titled: bool = False, outer: tuple[Any, ...] = ()) -> Form:
         """Return the form of an annotation.
@@ -172,16 +177,24 @@ class FormFinder:
 
     def _find_class(self, resolved: _Resolved, is_titled: bool) -> Form | None:
         """Return the form of a record or a registered class; None for any other type."""
-        core, key = resolved.core, (resolved.core, is_titled, resolved.is_known)
-        if key not in self._classes:
-            cls, find = get_origin(core) or core, partial(self.find, is_titled=is_titled)
-            record_class = find_record_class(cls)
-            if conversion := find_conversion(core, may_inherit=record_class is None):
-                converted_class = Model if is_stored_model(conversion) else Converted
-                self._classes[key] = converted_class(core, cls, conversion, self.find)
-            elif record_class is not None:
-                self._classes[key] = record_class(core, find)
-        return self._classes.get(key)
+        core = resolved.core
+        # `A | B` is equal to `B | A`, but its tags can differ. The `repr` shows the order.
+        key = core, repr(core), is_titled, resolved.is_known
+        form = self._classes.get(key)
+        if form is not None:
+            return form
+        cls = get_origin(core) or core
+        record_class = find_record_class(cls)
+        conversion = find_conversion(core, may_inherit=record_class is None)
+        if conversion is not None:
+            converted_class = Model if is_stored_model(conversion) else Converted
+            form = converted_class(core, cls, conversion, self.find)
+        elif record_class is not None:
+            form = record_class(core, partial(self.find, is_titled=is_titled))
+        else:
+            return None
+        self._classes[key] = form
+        return form
 
 
 def _find_leaf(annotation: Any, core: Any) -> Leaf:

@@ -2,7 +2,7 @@
 
 import ipaddress
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from copy import deepcopy
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, time
@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar, get_args, get_origin
 from consensual.objects.codec import models
 from consensual.objects.codec.canonical import CONSTANTS
 from consensual.objects.codec.defaults import is_pure
+from consensual.objects.codec.forms import Form
 from consensual.objects.codec.inspection import qualified_name
 
 T = TypeVar('T')
@@ -50,6 +51,9 @@ _registered: dict[type | str, Conversion[Any] | FindConversion] = {}
 _in_use: dict[type, Conversion[Any]] = {}
 """The conversion of each class that was found in an annotation."""
 
+forms_of_classes: dict[Hashable, Form] = {}
+"""The cache of `annotations.find_form`. A registration can change any form, so it clears this."""
+
 
 def register_type(cls: type[T] | str, conversion: Conversion[T] | FindConversion) -> None:
     """Allow a class in arguments, results and the state, by storing it as a type that is allowed.
@@ -75,6 +79,7 @@ def register_type(cls: type[T] | str, conversion: Conversion[T] | FindConversion
     if cls in _BUILT_IN:
         raise TypeError(f'{cls!r} cannot be registered, because it is stored as it is')
     _registered[cls] = conversion
+    forms_of_classes.clear()
 
 
 def find_conversion(annotation: Any, *, may_inherit: bool) -> Conversion[Any] | None:

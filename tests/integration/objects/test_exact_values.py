@@ -13,7 +13,7 @@ import pytest
 from hypothesis import Phase, given, seed, settings
 
 from consensual import Client, Cluster, InvalidParameters, command, direct, prepare, query
-from consensual.objects.codec.annotations import find_form
+from consensual.objects.codec.annotations import FormFinder, find_form
 from consensual.objects.codec.capture import StateCopier
 from consensual.objects.codec.comparison import Comparison
 from consensual.objects.codec.exact_types import ExactTypes, encode_with_dumps
@@ -85,7 +85,7 @@ def test_drawn_value_with_awkward_parts_stays_as_it_is(case: tuple[Kind, list[st
 @given(cases_of(2, LEAVES, BOTH | AWKWARD))
 def test_fast_paths_agree_with_the_forms(case: tuple[Kind, list[str]]) -> None:
     annotation, values = evaluate(f'list[{case[0].annotation}]'), [*map(evaluate, case[1])]
-    slow = find_form(annotation)
+    slow = FormFinder({}).find(annotation)
     for form in slow.tree:
         form.read = form.parse
     survey = ExactTypes(find_form(annotation), CURRENT).survey(values)

@@ -4,7 +4,7 @@ import sqlite3
 import sys
 import time
 from collections import Counter, OrderedDict, defaultdict, deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from datetime import date
 from decimal import Decimal
 from fractions import Fraction
@@ -317,3 +317,33 @@ def test_empty_collection_is_a_constant_default(factory: Any, is_constant: bool)
     default = default_of(field(default_factory=factory))
     assert default is not None
     assert default.is_constant is is_constant
+
+
+def test_class_is_examined_once_however_many_annotations_have_it() -> None:
+    class Ratio(Fraction):
+        pass
+
+    examined = []
+
+    def convert(annotation: Any) -> Conversion[Ratio]:
+        examined.append(annotation)
+        return Conversion(str, dump=str, load=Ratio)
+
+    register_type(Ratio, convert)
+    check_all_ways(Ratio, Ratio(1, 2))
+    assert examined == [Ratio]
+
+
+def test_later_registration_counts_for_a_record_that_was_in_use() -> None:
+    name = make_dataclass('Name', [('text', str)])
+    user = make_dataclass('User', [('name', name)])
+    assert Replica(user).send(user(name('ann'))) == '{"value":{"name":{"text":"ann"}}}'
+    register_type(name, Conversion(str, dump=lambda it: it.text, load=name))
+    assert Replica(user).send(user(name('ann'))) == '{"value":{"name":"ann"}}'
+
+
+def test_equal_annotations_keep_their_own_order_of_a_union() -> None:
+    a, b = (make_dataclass(name, [('x', int)]) for name in 'AB')
+    for union, tag in (a | b, b'"x"'), (b | a, b'"x#2"'):
+        text = StateCopier(OrderedDict[str, union], 'it').encode(OrderedDict(key=a(1)))
+        assert text == b'{"key":{"$type":%b,"x":1}}' % tag
