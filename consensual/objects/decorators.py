@@ -76,7 +76,7 @@ def command(
         it is a duplicate. Calls take turns if they give `when` equal arguments.
     raises: a class of exceptions, or several. The caller gets a copy of such an exception, with its
         `args` and the attributes that are annotated or plain JSON, instead of `ProcessorFailed`. It
-        is not logged.
+        is not logged. Of the errors of this library, only `QuotaExceeded` can be declared.
     urgent: under overload, the command overtakes those that wait for admission. This is for cheap
         commands that renew or release something.
 

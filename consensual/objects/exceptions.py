@@ -15,6 +15,7 @@ from msgspec import Raw, Struct, json
 
 from consensual._host.logs import describe_error
 from consensual._parts import annotations_of
+from consensual.machines.kv.quota import QuotaExceeded
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.inspection import attributes_of
 from consensual.objects.codec.rules import rules_of_running_command
@@ -142,7 +143,7 @@ class DeclaredExceptions:
                     f'invalid raises={raises!r} of {method}: pass a subclass of Exception, or a '
                     'tuple of them'
                 )
-            if issubclass(cls, _RESERVED):
+            if issubclass(cls, _RESERVED) and cls is not QuotaExceeded:
                 raise TypeError(
                     f'{method} cannot declare {cls.__name__}, which has another meaning for its '
                     'callers: raise an exception of your own'
@@ -155,14 +156,21 @@ class DeclaredExceptions:
         # Not in the decorator: an annotation may name a class that is defined later.
         return {cls.__name__: DeclaredClass(cls) for cls in self._classes}
 
-    def catching(self, function: Callable[P, R]) -> Callable[P, R]:
-        """Return a function that raises `ProcessorFailed` in place of the declared exceptions."""
+    def catching(self, function: Callable[P, R], *, is_condition: bool = False) -> Callable[P, R]:
+        """Return a function that raises `ProcessorFailed` in place of the declared exceptions.
+
+        is_condition: its `QuotaExceeded` is not caught, because the caller then waits for room.
+        """
         if not self._declared:
             return function
 
         def call(*arguments: P.args, **keywords: P.kwargs) -> R:
             try:
                 return function(*arguments, **keywords)
+            except QuotaExceeded as error:
+                if is_condition or QuotaExceeded not in self._classes:
+                    raise
+                raise self._pack(error) from error
             except ConsensualError:  # such as `LeaseLost`, even if `Exception` is declared
                 raise
             except self._classes as error:
