@@ -107,34 +107,49 @@ def _are_exact(
     kinds = {*types}
     if kinds <= CONSTANTS:
         return values == copies
-    if len(kinds) > 1:
-        return all(
-            _are_exact(select(values, types, kind), select(copies, types, kind), objects, dumps)
-            for kind in kinds
-        )
-    kind: Any = kinds.pop()
+    if len(kinds) == 1:
+        return _are_exact_of_one_class(values, copies, objects, dumps)
+    return all(
+        _are_exact(select(values, types, kind), select(copies, types, kind), objects, dumps)
+        for kind in kinds
+    )
+
+
+def _are_exact_of_one_class(
+    values: list[Any], copies: list[Any], objects: list[list[Any]], dumps: list[Any]
+) -> bool:
+    sample = values[0]
+    kind: Any = type(sample)
     if not issubclass(kind, Enum | tuple | frozenset) and any(map(is_, values, copies)):
         return False  # see `Comparison._note_shared`
     if dump := dump_of(kind):
         objects.append(values)
-        dumps += (own := [*map(dump, values)])
-        return _are_exact(own, [*map(dump, copies)], objects, dumps)
+        own_dumps = [*map(dump, values)]
+        dumps += own_dumps
+        return _are_exact(own_dumps, [*map(dump, copies)], objects, dumps)
     if issubclass(kind, Enum):
         return values == copies
     if issubclass(kind, datetime | time):
         return values == copies and [*map(_zone_of, values)] == [*map(_zone_of, copies)]
-    if container_base_of(kind):
+    if container_base_of(kind) or not _have_same_sizes(values, copies):
         return False
     objects.append(values)
-    if issubclass(kind, _CONTAINERS) and [*map(len, values)] != [*map(len, copies)]:
-        return False
     if issubclass(kind, set | frozenset):  # their items have no order, so they cannot be paired
-        items = {*map(type, _flatten(values)), *map(type, _flatten(copies))}
-        return len(items) <= 1 and items <= CONSTANTS and values == copies
-    if hasattr(values[0], '__dict__') and len({*map(len, map(vars, chain(values, copies)))}) > 1:
-        return False
-    pairs = zip(_columns_of(values, values[0]), _columns_of(copies, values[0]), strict=True)
+        item_types = {*map(type, _flatten(values)), *map(type, _flatten(copies))}
+        is_equality_enough = len(item_types) <= 1 and item_types <= CONSTANTS
+        return is_equality_enough and values == copies
+    pairs = zip(_columns_of(values, sample), _columns_of(copies, sample), strict=True)
     return all(_are_exact([*column], [*other], objects, dumps) for column, other in pairs)
+
+
+def _have_same_sizes(values: list[Any], copies: list[Any]) -> bool:
+    """Return whether each copy has as many items as its value, and all as many attributes."""
+    if isinstance(values[0], _CONTAINERS) and [*map(len, values)] != [*map(len, copies)]:
+        return False
+    if not hasattr(values[0], '__dict__'):
+        return True
+    attribute_counts = {*map(len, map(vars, chain(values, copies)))}
+    return len(attribute_counts) == 1
 
 
 def _columns_of(values: list[Any], sample: Any) -> list[Iterator[Any]]:
