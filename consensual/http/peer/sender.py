@@ -225,6 +225,10 @@ class _Peer:
     than an election timeout. So while data is on its way, heartbeats take a connection that carries
     nothing else. The first heartbeat opens it, because that would be slow on a full link. Nodes of
     all releases accept several connections of a peer.
+
+    Heartbeats must not hide that data never arrive, as with a wrong MTU: the leader would stay,
+    and commit nothing. So if only the main connection is lost with data on its way, heartbeats
+    share the fate of the data, until a large message has arrived.
     """
 
     def __init__(self, url: URL, connect: Callable[[URL, Connection], Any], random: Random) -> None:
@@ -246,13 +250,19 @@ class _Peer:
         """Send a message. Return a function to cancel."""
         main, bypass = self._main, self._bypass
         if bypass.connection is None:
+            main.has_lost_data = False  # the whole node was away
             if main.connection is not None and _as_heartbeat(kind, data) is not None:
                 bypass.open()
-        elif main.backlog >= BACKLOG and (heartbeat := _as_heartbeat(kind, data)) is not None:
-            is_independent = heartbeat.prev_log_index <= heartbeat.acknowledged_index
-            if is_independent or main.backlog >= LONG_BACKLOG:
-                return bypass.post(kind, data, on_reply)
+        elif main.backlog >= BACKLOG and self._may_overtake(kind, data):
+            return bypass.post(kind, data, on_reply)
         return main.post(kind, data, on_reply)
+
+    def _may_overtake(self, kind: MessageKind, data: bytes) -> bool:
+        heartbeat = _as_heartbeat(kind, data)
+        if heartbeat is None or self._main.has_lost_data:
+            return False
+        is_independent = heartbeat.prev_log_index <= heartbeat.acknowledged_index
+        return is_independent or self._main.backlog >= LONG_BACKLOG
 
     def leave(self) -> None:
         """Close the connections, because the node is not a peer any more."""
@@ -272,6 +282,7 @@ class _Channel:
 
     connection: the open connection, or None.
     backlog: the bytes of the messages of these calls.
+    has_lost_data: a connection was lost with a backlog, and no large message has arrived since.
 
     The connection is opened when a message is to be sent. After a loss, it is opened again when the
     next message is to be sent.
@@ -284,6 +295,7 @@ class _Channel:
         self._loop = get_running_loop()
         self._calls: dict[int, tuple[OnReply, int]] = {}  # with their sizes, by number
         self.backlog = 0
+        self.has_lost_data = False
         self._last_number = 0
         # The messages that wait for a connection: kind and data, by number.
         self._waiting: dict[int, tuple[MessageKind, bytes]] = {}
@@ -353,6 +365,8 @@ class _Channel:
             return
         on_reply, size = call
         self.backlog -= size
+        if size >= BACKLOG:
+            self.has_lost_data = False
         if kind == REPLY:
             on_reply(data)
         else:
@@ -371,6 +385,8 @@ class _Channel:
         self._not_before = self._loop.time() + self._back_off * self._random.uniform(0.5, 1.5)
         self._back_off = min(2 * self._back_off, LONGEST_BACK_OFF)
         self._waiting.clear()
+        if self.backlog >= BACKLOG:
+            self.has_lost_data = True
         calls, self._calls, self.backlog = self._calls, {}, 0
         for on_reply, _ in calls.values():
             on_reply(ReceiverUnavailable(f'{self._url} is not connected: {reason}'))

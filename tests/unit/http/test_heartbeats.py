@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
+from consensual.raft import ReceiverUnavailable
 from consensual.raft.core.message_codec import encode
 from consensual.raft.core.messages import AppendEntries
 from tests.unit.http.peers import Send, sending_to
@@ -35,7 +36,10 @@ async def follower() -> AsyncIterator[Send]:
             has_both.set()
         while True:
             message = await connection.receive()
-            if 'data' not in msgspec.msgpack.decode(message.data):
+            fields = msgspec.msgpack.decode(message.data)
+            if 'closes' in fields:
+                return
+            if 'data' not in fields:
                 connection.send(REPLY, message.number, msgspec.msgpack.encode(number))
 
     async with asyncio.timeout(60), fake_server(serve) as url, sending_to(url) as send:
@@ -65,3 +69,20 @@ async def test_heartbeat_bypasses_data_unless_it_must_follow_it(
         data.cancel()
         await asyncio.wait([data])
         assert await send(message) == 1
+
+
+async def test_heartbeats_do_not_hide_that_data_never_arrive() -> None:
+    async def connection_behind_data() -> int:
+        data = asyncio.create_task(send({'data': 'x' * 20_000}))
+        await asyncio.sleep(0)
+        number = await send(heartbeat(5))
+        data.cancel()
+        await asyncio.wait([data])
+        return number
+
+    async with follower() as send:
+        with pytest.raises(ReceiverUnavailable):
+            await send({'closes': 'x' * 20_000})
+        assert [await connection_behind_data() for _ in range(2)] == [3, 3]
+        await send({'arrives': 'x' * 20_000})
+        assert await connection_behind_data() == 2
