@@ -233,6 +233,7 @@ class MemberReports:
     digests, verification: fields of this node's own report, which `Verifier` sets.
     latest, rounds: the reports that were collected last, and the number of collections so far.
         `latest` leaves out silent replicas, because no activation waits for them.
+    is_awaited: a call waits for the next collection, which `Upgrades` starts.
     """
 
     def __init__(self, runtime: RaftRuntime, find_problems: Callable[[], list[Problem]]) -> None:
@@ -242,6 +243,7 @@ class MemberReports:
         self.verification: Verification | None = None
         self.latest: Mapping[Member, MemberReport] = {}
         self.rounds = 0
+        self.is_awaited = False
         self._started_at = runtime.loop.time()
         self._activity = ActivityCounter(
             runtime.loop, lambda it: runtime.metrics_reporter.add(it, runtime.state)

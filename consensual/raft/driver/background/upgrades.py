@@ -1,8 +1,8 @@
 """Requests the members' versions, as long as this node's version is not completely active.
 
 `core.versions` explains "active". The leader's core decides from the replies; see `core.upgrades`.
-Other nodes request them, too, so that errors can name the member that lacks a command; see
-`command_check`.
+Another node requests them only for a call that needs something inactive, so that the error can name
+the member that lacks it; see `command_check`.
 """
 
 from asyncio import Task
@@ -42,23 +42,24 @@ class Upgrades(Component):
         self._membership_requests = membership_requests
         self._timer = Timer(runtime.loop, runtime.schedule)
         self._polling: Task[None] | None = None
-        self._complete: ConfigurationEntry | None = None  # the last one for which `has_all` held
+        self._checked: ConfigurationEntry | None = None  # the one for which `_is_ahead` holds
+        self._is_ahead = False  # this node's version has something that is not active
         self._missing: frozenset[str] = frozenset()  # the commands of the last warning
 
     def before_step(self) -> None:
-        """Poll the members every second, unless this node's own version is active."""
+        """Poll the members every second, while this node leads or a call waits for the replies."""
         state = self._runtime.state
         latest = state.latest_configuration
-        if self._polling is not None or self._timer.time is not None or latest is self._complete:
+        if latest is not self._checked and state.is_attached:
+            self._checked = latest
+            active = latest.change.program
+            self._is_ahead = latest.index > 0 and not has_all(active, state.settings.program)
+            self._warn_of_missing_commands(active)
+        if not self._is_ahead or self._polling is not None or self._timer.time is not None:
             return
-        if not state.is_attached or not latest.index:
-            return
-        self._warn_of_missing_commands(latest.change.program)
-        if has_all(latest.change.program, state.settings.program):
-            self._complete = latest
-            return
-        self._polling = self._runtime.loop.create_task(self._poll())
-        self._polling.add_done_callback(self._end)
+        if state.leader == state.id or self._member_reports.is_awaited:
+            self._polling = self._runtime.loop.create_task(self._poll())
+            self._polling.add_done_callback(self._end)
 
     def _warn_of_missing_commands(self, active: Program | None) -> None:
         if active is None:
@@ -106,6 +107,7 @@ class Upgrades(Component):
 
     def _end(self, polling: 'Task[None]') -> None:
         self._polling = None
+        self._member_reports.is_awaited = False
         self._runtime.schedule()  # calls may wait for the reports
         self._timer.set(self._runtime.loop.time() + INTERVAL)
         if not polling.cancelled() and (error := polling.exception()) is not None:

@@ -119,6 +119,12 @@ class CommandCheck:
         """How many times this node has collected the members' reports; for `is_certain`."""
         return self._reports.rounds
 
+    def request_reports(self) -> None:
+        """Have the members' reports collected, because a call waits for `is_certain`."""
+        if not self._reports.is_awaited:
+            self._reports.is_awaited = True
+            self._runtime.schedule()
+
     def is_certain(self, since: int) -> bool:
         """Return whether this node knows the latest active version.
 

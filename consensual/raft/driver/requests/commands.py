@@ -152,6 +152,7 @@ class CommandSender(LeaderRequests[AnyCommandCall]):
                 call.unfit_since = self._check.rounds
             elif self._check.is_certain(call.unfit_since) and not self._check.is_coming():
                 return self._check.explain(action, missing)
+            self._check.request_reports()
             return None
         except BaseException as error:  # noqa: BLE001 - would stop the node
             return refusal_of(action, error)
