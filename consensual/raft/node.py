@@ -218,7 +218,7 @@ class Node:
             has_backup=load_backup is not None,
             voter=voter,
         )
-        settings = replace(settings, leaves_at_stop=storage is None)
+        settings = replace(settings, leaves_at_stop=storage is None, has_files=storage is not None)
         return cls(
             URL(url),
             sender=sender,
@@ -363,11 +363,10 @@ class Node:
     def inspect(self) -> list[Problem | Gauge]:
         """Run all checks; return the problems, and what the checks have measured."""
         status, metrics, state = self.status, self.metrics(), self._lifecycle.state
-        settings = self._settings if state is None else state.settings  # with the latest peers
         compared = self._operations.latest_verification or Verification(0)
         run = self._lifecycle.run
         return [
-            *check_cluster(status, metrics, settings),
+            *check_cluster(status, metrics, state),
             *check_states(compared.differing, compared.agreeing),
             *check_replay(status.id, self._applier.lost_command),
             *(() if run is None else run.runtime.workload.inspect(run.runtime.state)),

@@ -23,8 +23,9 @@ nodes.
 The list may come from a lookup, and change. For these rules, that is the same as a restart with
 another list. But a lookup may miss nodes, so its list must have the expected number of voters.
 
-A replica takes no part in a bootstrap. The others leave it out of their lists once it has replied.
-It finds its cluster like any empty node, also when it returns with its data; see `replicas`.
+A replica takes no part in a bootstrap. The others leave it out of their lists once it has replied,
+and wait if its own list points elsewhere. It finds its cluster like any empty node, also when it
+returns with its data; see `replicas`.
 
 A node that lost its data replies with a new incarnation, the random id of its data. A node that
 does not reply may still have its data, so it does not count as lost.
@@ -38,7 +39,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from consensual.raft.core import joint, learners, solo
+from consensual.raft.core import departure, joint, learners, solo
 from consensual.raft.core.configuration import Address, Configuration, Member, NodeId
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.events import RequestId, RestoreRequested
@@ -210,7 +211,10 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
     )
     is_forming = state.is_attached and is_discovering(state)
     is_bootstrapped = state.latest_configuration.index > 0 and not is_forming
-    peers = _listed(state) if is_empty(state) else []
+    if state.settings.is_replica:
+        peers = _others(state)  # without itself, so that no earlier release takes it for a founder
+    else:
+        peers = _listed(state) if is_empty(state) else []
     leader = state.leader if state.is_open and state.leader != state.id else None
     reply = DiscoverReply(
         reply_route,
@@ -243,6 +247,8 @@ def handle_reply(state: State, request: Discover | ChangeMembership, reply: Repl
     discovery.replies[node_id] = reply
     if state.is_attached:
         return _leave_lost_cluster(state, request, reply)
+    if state.cluster_id and reply.is_member and reply.cluster_id != state.cluster_id:
+        departure.handle_other_cluster(state, node_id)
     if reply.is_replica:
         discovery.replicas.add(node_id)
     else:
@@ -523,13 +529,29 @@ def _obstacle(state: State, node_id: NodeId) -> str:
             )
         return text
     if reply.is_replica:
-        return ''
+        return _obstacle_of_replica(state, node_id, reply)
     if reply.peers != _listed(state):
         return f'{node_id} has another list of peers: {", ".join(reply.peers) or "none"}'
     without_backup = node_id if state.settings.has_backup else state.id
     if reply.has_backup != state.settings.has_backup and without_backup == _listed(state)[0]:
         return f'only one of {state.id} and {node_id} has a backup to restore: give it to all nodes'
     return ''
+
+
+def _obstacle_of_replica(state: State, node_id: NodeId, reply: DiscoverReply) -> str:
+    """Return why an empty replica may belong to a cluster that this node does not see; or ''.
+
+    Example: r is a replica of a, b and c, and has just restarted without files. The new node n
+    lists only itself and r. Without this rule, n would be the only founder of a second cluster.
+    """
+    unknown = sorted({*reply.peers} - {state.id, *_others(state)})
+    if reply.peers and not unknown:
+        return ''
+    reason = f'also lists {", ".join(unknown)}' if unknown else 'names no peers'
+    return (
+        f'the replica {node_id} {reason}, so it may belong to a running cluster: to join that, '
+        f'wait or list one of its voters. Only for a new cluster, remove {node_id} from the peers'
+    )
 
 
 def reason_for_silence(state: State, node_id: NodeId) -> str:

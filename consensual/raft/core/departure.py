@@ -19,6 +19,12 @@ from consensual.raft.core.routing import (
 )
 from consensual.raft.core.state import Discovery, State
 
+OTHER_CLUSTER_ADVICE = (
+    'If that cluster has all data, after solo() or a restore, restart the replica, with a new '
+    'directory if it has files. Otherwise keep it running, because it may have the last copy: see '
+    '"Replicas" in the manual.'
+)
+
 
 def detach_if_removed(state: State) -> None:
     """Detach this node once a configuration without it is committed (§6).
@@ -75,14 +81,18 @@ def handle_removed_rejection(
 
 
 def handle_other_cluster(state: State, node_id: str) -> None:
-    """Warn once if a replica without a leader finds one of its voters in another cluster."""
-    text = (
-        f'the replica {state.id} has no leader, and {node_id} is in another cluster. If that has '
-        'replaced its cluster, by solo() or a restore, start the replica again without its data'
-    )
-    if joins_as_replica(state) and text not in state.discovery.reported:
-        state.discovery.reported |= {text}
-        state.warn(text)
+    """Note that a replica without a leader has found one of its peers in another cluster.
+
+    It neither stops nor erases its data, because it may have the last copy.
+    """
+    if joins_as_replica(state) and state.leader is None and not state.foreign_peer:
+        state.foreign_peer = node_id
+        state.warn(f'{describe_other_cluster(state)} {OTHER_CLUSTER_ADVICE}')
+
+
+def describe_other_cluster(state: State) -> str:
+    """Return the sentence that reports `State.foreign_peer`."""
+    return f'The replica {state.id} has no leader, and {state.foreign_peer} is in another cluster.'
 
 
 def detach(state: State, *, is_replaced: bool) -> None:

@@ -69,6 +69,16 @@ class SnapshotTaken(Struct, frozen=True, tag=True):
     checksum: int
 
 
+class SnapshotUnreadable(Struct, frozen=True, tag=True):
+    """The driver could not read a chunk of the snapshot with that index, which it had to send.
+
+    reason: a readable message that says why.
+    """
+
+    index: int
+    reason: str
+
+
 class CompactionChanged(Struct, frozen=True, tag=True):
     """The driver begins or ceases to take the snapshots that are due.
 
@@ -156,6 +166,7 @@ Event = (
     | DeadlineReached
     | WriteCompleted
     | SnapshotTaken
+    | SnapshotUnreadable
     | CompactionChanged
     | PeersFound
     | SoloRequested

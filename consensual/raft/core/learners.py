@@ -104,7 +104,10 @@ def handle_inquire(state: State, call: RequestId, request: Inquire) -> None:
         state.settings.program,
         awaits_readmission=state.awaits_readmission,
         is_replica=state.settings.is_replica,
+        has_files=state.settings.has_files,
     )
+    if request.incarnation_to_replace and _is_unfit_to_vote(reply):
+        state.discovery.delay = _describe_taken_address(state.address)
     state.durability.reply_when_durable(call, reply)
 
 
@@ -133,6 +136,10 @@ def handle_inquire_reply(
         if reply.is_replica and state.is_open and not attachment.incarnation_to_replace:
             text = f'{node_id} was started as a replica: attach it with voter=False, or --replica'
             return fail_attachment(state, leader, InvalidParameters, text)
+        if _is_unfit_to_vote(reply):
+            _end_readmission(leader, reply)
+            text = _describe_taken_address(address)
+            return fail_attachment(state, leader, InvalidParameters, text)
         attachment.identified[node_id] = Member(
             node_id, address.url, reply.route.sender_incarnation
         )
@@ -148,6 +155,28 @@ def handle_inquire_reply(
         )
 
 
+def _is_unfit_to_vote(reply: InquireReply) -> bool:
+    """Return whether a node must not get the vote of the dead voter whose address it has.
+
+    A replica with files does get it: it may be a promoted one whose disk was replaced.
+    """
+    return reply.is_replica and not reply.has_files
+
+
+def _describe_taken_address(address: Address) -> str:
+    return (
+        f'{address.id} is a replica without files, but its address belongs to a voter: give it '
+        f'another URL, or if that voter is gone, run: consensual demote {address.url}'
+    )
+
+
+def _end_readmission(leader: Leader, reply: InquireReply) -> None:
+    """Do not try again to readmit the incarnation that has sent this reply."""
+    for progress in leader.peers.values():
+        if progress.member.id == reply.route.sender:
+            progress.rejected_incarnation = reply.route.sender_incarnation
+
+
 def _reject_data(
     state: State,
     leader: Leader,
@@ -156,10 +185,7 @@ def _reject_data(
     reply: InquireReply,
 ) -> None:
     """Do not add a node that has data: it may have an acknowledged command."""
-    # The node is not empty, so do not try to readmit it with this incarnation again.
-    for progress in leader.peers.values():
-        if progress.member.id == address.id:
-            progress.rejected_incarnation = reply.route.sender_incarnation
+    _end_readmission(leader, reply)
     is_ours = reply.cluster_id == state.cluster_id
     if attachment.incarnation_to_replace and is_ours:
         # The node was started with an old copy of its data. When it detects that, it awaits
@@ -388,7 +414,7 @@ def _readmit_lost_members(state: State, leader: Leader) -> None:
     for progress in returned:
         member, incarnation = progress.member, progress.replying_as
         # Skip a member that an operator detached meanwhile, and an incarnation that was added
-        # already or cannot join because it is not empty.
+        # already or was rejected.
         if (
             member in members
             and incarnation not in known | {progress.rejected_incarnation}

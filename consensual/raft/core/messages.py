@@ -309,6 +309,7 @@ class AppendEntriesReply(Struct, frozen=True, tag='append_entries'):
     hint_index, hint_term: if `success` is False, the last entry of the follower that may agree with
         the leader's log. The leader goes on from there (§5.3).
     is_watched: callers on the follower wait for changes, so it needs each commit at once.
+    has_files: see `Settings`. Releases before protocol version 5 do not send it.
     """
 
     route: Route
@@ -320,6 +321,7 @@ class AppendEntriesReply(Struct, frozen=True, tag='append_entries'):
     version: int = PROTOCOL_VERSION
     is_watched: bool = False
     pressure: Pressure = Pressure.LOW
+    has_files: bool = True
 
 
 class WriteInProgress(Struct, frozen=True, tag='write_in_progress'):
@@ -372,6 +374,7 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
     program: the node's version; None for protocol version 1, which does not know this field.
     awaits_readmission: the node has data and a new incarnation, so it can return as a replica.
     is_replica: the node was started to join as a replica.
+    has_files: see `Settings`.
     """
 
     route: Route
@@ -381,6 +384,7 @@ class InquireReply(Struct, frozen=True, tag='inquire'):
     version: int = PROTOCOL_VERSION
     awaits_readmission: bool = False
     is_replica: bool = False
+    has_files: bool = True
 
 
 class DiscoverReply(Struct, frozen=True, tag='discover'):
@@ -391,6 +395,7 @@ class DiscoverReply(Struct, frozen=True, tag='discover'):
     is_founded: that cluster is bootstrapped. Until then, its nodes may still erase their data and
         bootstrap or join another one.
     peers: for an empty node, the sorted ids of the nodes with which it is to bootstrap a cluster.
+        For a replica, those among which it looks for its cluster.
     program: for an empty node, its version; None for protocol version 1, as in `InquireReply`.
     leader: the leader, if it is another node of an open cluster. A new node may not know its URL.
     has_backup: the node is empty, and is to start a cluster from a backup, not an empty one.

@@ -153,10 +153,11 @@ class Progress:
         the peer until the peer knows that this configuration is committed.
     replying_as: the new incarnation with which the node replies, if it lost its data; else ''.
     replying_since: when the leader noticed `replying_as`. A stall of the leader resets this time.
-    rejected_incarnation: a new incarnation of the node that cannot join, because it has data.
+    rejected_incarnation: a new incarnation of the node that cannot take the member's place.
     has_warned: a warning about this peer was logged, so further warnings are suppressed.
     is_replica: the peer is a replica in the latest configuration, or was one when it was removed.
     pressure: that of the peer's log, from its latest reply.
+    has_files: from the same reply; None before the first one.
     """
 
     member: Member
@@ -188,6 +189,7 @@ class Progress:
     has_warned: bool = False
     is_replica: bool = False
     pressure: Pressure = Pressure.LOW
+    has_files: bool | None = None
 
     def __post_init__(self, last_index: int, now: float) -> None:
         self.next_index = last_index + 1

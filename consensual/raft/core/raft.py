@@ -45,6 +45,7 @@ from consensual.raft.core.events import (
     ResetRequested,
     RestoreRequested,
     SnapshotTaken,
+    SnapshotUnreadable,
     SoloRequested,
     WatchChanged,
     WriteCompleted,
@@ -143,6 +144,8 @@ class Raft:
                 self._handle_deadline()
             case SnapshotTaken():
                 snapshots.compact(state, event)
+            case SnapshotUnreadable():
+                snapshots.handle_unreadable(state, event)
             case CompactionChanged():
                 state.can_compact = event.can_compact
             case PeersFound(peers=peers):

@@ -302,6 +302,7 @@ def handle_append_entries_reply(
             return terms.observe_term(state, reply.term)
         progress.record_reply(request.number, state.now)
         if reply.success:
+            progress.has_files = reply.has_files
             progress.pressure = reply.pressure
             progress.advance_match_index(request.prev_log_index + len(request.entries))
             progress.acked_commit = max(progress.acked_commit, request.leader_commit)
@@ -457,6 +458,7 @@ def handle_append_entries(state: State, call: RequestId, request: AppendEntries)
         True,
         is_watched=state.is_watched,
         pressure=pressure,
+        has_files=state.settings.has_files,
     )
     return state.durability.reply_when_durable(call, reply)
 

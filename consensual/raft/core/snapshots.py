@@ -11,7 +11,8 @@ from msgspec.structs import astuple
 from consensual.raft.core import departure, replication, terms
 from consensual.raft.core.backpressure import log_limit
 from consensual.raft.core.effects import INFO, Snapshot
-from consensual.raft.core.events import RequestId, SnapshotTaken
+from consensual.raft.core.events import RequestId, SnapshotTaken, SnapshotUnreadable
+from consensual.raft.core.log import NoOp
 from consensual.raft.core.messages import InstallSnapshot, InstallSnapshotReply, Reason, Refused
 from consensual.raft.core.progress import Progress
 from consensual.raft.core.roles import Leader
@@ -45,6 +46,8 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
         return False  # the node was reset, and the driver has yet to reset the state machine
     if _is_before_versions(state, applied_index):
         return False
+    if state.is_snapshot_unreadable:
+        return applied_index > covered
     new = state.log.count(state.snapshot_index + 1, applied_index)
     size = log.size(covered + 1, applied_index)
     growth = max(new / state.settings.snapshot_every, size / log_limit(state))  # 1: enough
@@ -165,14 +168,12 @@ def _needed_by_peers(state: State) -> list[int]:
 
     For a peer that is being sent a snapshot, that is the snapshot's index. The entries after it
     must be kept: otherwise a slow peer would need the next snapshot as soon as it has this one.
-    A replica counts only then.
     """
     if not isinstance(state.role, Leader):
         return []
     return [
         progress.outgoing.snapshot.index if progress.outgoing else progress.match_index
         for progress in state.role.peers.values()
-        if progress.outgoing or not progress.is_replica
         if not replication.is_unresponsive(state, progress)
     ]
 
@@ -185,6 +186,10 @@ def send_chunks(state: State, leader: Leader) -> None:
     for progress in leader.peers.values():
         outgoing = progress.outgoing
         if outgoing is None or outgoing.is_paused or replication.is_unresponsive(state, progress):
+            continue
+        if outgoing.snapshot.index <= state.unreadable_index:
+            if state.snapshot is not None and not state.is_snapshot_unreadable:
+                progress.begin_snapshot(state.snapshot)
             continue
         # An empty snapshot is sent, too, as one empty chunk.
         while len(outgoing.in_flight) < state.settings.chunks_in_flight and (
@@ -224,6 +229,23 @@ def _send_chunk(
     state.durability.send_during_write(request)
     outgoing.in_flight.add(leader.last_message_number)
     outgoing.offset = end
+
+
+def handle_unreadable(state: State, event: SnapshotUnreadable) -> None:
+    """Give up a damaged snapshot: another one is due, and its transfers wait for that.
+
+    The state in memory is sound. If this node stopped, the cluster could lose its majority, because
+    a snapshot is read just when another member is being repaired.
+    """
+    if not state.unreadable_index < event.index <= state.snapshot_index:
+        return  # it is known, or this node was reset meanwhile
+    state.unreadable_index = event.index
+    state.warn(
+        f'{state.id} cannot read its snapshot ({event.reason}), and takes another one. Keep it '
+        'running, and check its disk'
+    )
+    if isinstance(state.role, Leader) and state.log.last_index == event.index:
+        replication.append_as_leader(state, [NoOp()])  # the next snapshot needs a later entry
 
 
 def handle_install_snapshot_reply(

@@ -75,6 +75,7 @@ class Settings(Struct, frozen=True):
     is_replica: this node joins as a replica, and bootstraps no cluster. Then the log decides.
     leaves_at_stop: as a replica, this node leaves its cluster when it stops.
     replica_timeout: time without a reply after which the leader removes a replica.
+    has_files: False if this node was given no storage, so that its data end with its process.
     """
 
     heartbeat: float
@@ -104,6 +105,7 @@ class Settings(Struct, frozen=True):
     is_replica: bool = False
     leaves_at_stop: bool = False
     replica_timeout: float = 60.0
+    has_files: bool = True
 
 
 class Discovery(Struct):
@@ -227,6 +229,10 @@ class State:
     obstacles: messages that say what the bootstrap still waited for when the last round ended.
     is_watched: see `WatchChanged`.
     can_compact: see `CompactionChanged`.
+    unreadable_index: the index of the latest snapshot that could not be read; 0 for none. It is at
+        most `snapshot_index`.
+    foreign_peer: a peer that this replica has found in another cluster since it last heard from a
+        leader; '' for none.
     """
 
     __slots__ = (
@@ -243,6 +249,7 @@ class State:
         'discovery_deadline',
         'durability',
         'effects',
+        'foreign_peer',
         'has_all_configurations',
         'incarnation',
         'incoming_snapshot',
@@ -264,6 +271,7 @@ class State:
         'role',
         'settings',
         'snapshot',
+        'unreadable_index',
         'voted_for',
         'voter_groups',
         'write_started_at',
@@ -295,6 +303,8 @@ class State:
         self.discovery, self.discovery_deadline = Discovery(), now
         self.obstacles: list[str] = []
         self.is_watched = self.can_compact = False
+        self.unreadable_index = 0
+        self.foreign_peer: NodeId = ''
         self.snapshot = stored.snapshot if stored is not None else None
         self.new_buffer: Callable[[], SnapshotBuffer] = MemoryBuffer
         self.incoming_snapshot: IncomingSnapshot | None = None
@@ -385,6 +395,8 @@ class State:
         """Erase log, snapshot, term and vote; this node becomes a new, detached one."""
         self.log.replace(0, 0, 0.0)
         self.snapshot = self.incoming_snapshot = self.effects.restore_snapshot = None
+        self.unreadable_index = 0
+        self.foreign_peer = ''
         self.has_all_configurations = True
         self.durability.log_erased()
         self.commit_index, self.next_to_apply = 0, 1
@@ -513,6 +525,11 @@ class State:
     def snapshot_index(self) -> int:
         """The index of the last entry that the snapshot covers; 0 without a snapshot."""
         return self.snapshot.index if self.snapshot is not None else 0
+
+    @property
+    def is_snapshot_unreadable(self) -> bool:
+        """True from a failed read of the latest snapshot until another one replaces it."""
+        return 0 < self.unreadable_index == self.snapshot_index
 
     def compact(self, snapshot: Snapshot, base_index: int) -> None:
         """Store a snapshot, and drop the log entries up to `base_index` (§7).

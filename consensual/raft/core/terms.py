@@ -66,6 +66,7 @@ def recognise_leader(state: State, route: Route) -> None:
     from voting for another candidate in the same term.
     """
     sender = route.sender
+    state.foreign_peer = ''
     if state.voted_for is None:
         state.vote_for(sender, route.sender_incarnation)
     match state.role:

@@ -11,7 +11,9 @@ from yarl import URL
 
 from consensual._host.memory_plan import MemoryPlan
 from consensual._host.resources import measure_memory_use
-from consensual.raft.core.state import Settings
+from consensual.raft.core.departure import OTHER_CLUSTER_ADVICE, describe_other_cluster
+from consensual.raft.core.roles import Leader
+from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.apply.failures import ADVICE, Failure
 from consensual.raft.driver.metrics import NodeMetrics
 from consensual.raft.driver.status import NodeStatus
@@ -34,15 +36,24 @@ LOST_COMMAND = 'replay'
 
 
 def check_cluster(
-    status: NodeStatus, metrics: NodeMetrics, settings: Settings
+    status: NodeStatus, metrics: NodeMetrics, state: State | None
 ) -> Iterator[Problem]:
-    """Yield the problems of a node's membership and replica."""
-    if (problem := _why_unavailable(status)) is not None:
+    """Yield the problems of a node's membership and snapshot. A stopped node has no `state`."""
+    if state is not None and state.foreign_peer and state.leader is None:
+        yield Problem('cluster', describe_other_cluster(state), OTHER_CLUSTER_ADVICE)
+    elif (problem := _why_unavailable(status)) is not None:
         yield problem
-    elif status.voters:
-        yield from _check_majority(status, metrics, settings)
+    elif state is not None and status.voters:
+        yield from _check_majority(status, metrics, state.settings)
+        yield from _check_files(state)
         if status.stable:
-            yield from _check_peers(status, settings)
+            yield from _check_peers(status, state.settings)
+    if state is not None and state.is_snapshot_unreadable:
+        yield Problem(
+            'snapshot',
+            f'{status.id} cannot read its snapshot.',
+            'Keep it running until it has taken another one, and check its disk.',
+        )
     if status.snapshot_failure:
         yield Problem(
             'snapshot',
@@ -108,6 +119,25 @@ def _check_majority(
     if status.stable and len(voters) < settings.expected_voters:
         text = f'The cluster has {len(voters)} voters, but {settings.expected_voters} are expected.'
         yield Problem('voters', text, 'Add a node, or expect fewer.')
+
+
+def _check_files(state: State) -> Iterator[Problem]:
+    # A member of an earlier release does not say whether it has files.
+    if not isinstance(state.role, Leader) or state.release < 5:
+        return
+    has_files = {peer.member: peer.has_files for peer in state.role.peers.values()}
+    has_files[state.me] = state.settings.has_files
+    voters = state.configuration.voters
+    if not any(has_files[voter] for voter in voters):
+        return
+    for voter in voters:
+        if has_files[voter] is False:
+            yield Problem(
+                'files',
+                f'The voter {voter.id} has no files, so each restart loses its vote and its data.',
+                f'Run: consensual demote {voter.url.removesuffix("/")}. Give it a data directory '
+                'before you promote it.',
+            )
 
 
 def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:

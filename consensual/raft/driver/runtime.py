@@ -127,6 +127,7 @@ class RaftRuntime:
             storage,
             is_recorded=needs_whole_snapshots(recorder),
             send=lambda request: self._send_request(request, self._handle_reply),
+            on_unreadable=self.add_event,
             on_failure=self.fail,
         )
         self.applier = applier

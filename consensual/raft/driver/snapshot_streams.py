@@ -10,13 +10,15 @@ from copy import copy
 
 from msgspec.structs import replace
 
+from consensual._host.logs import describe_error
 from consensual._host.threads import own_threads
 from consensual.raft.core.effects import Stored
+from consensual.raft.core.events import SnapshotUnreadable
 from consensual.raft.core.messages import InstallSnapshot
 from consensual.raft.core.snapshot_data import streamed_data
 from consensual.raft.core.snapshot_transfer import UnreadChunk
 from consensual.raft.core.state import State
-from consensual.raft.errors import StorageError, StorageFailed
+from consensual.raft.errors import StorageCorrupted, StorageError
 from consensual.raft.interfaces import Storage, streaming_of
 from consensual.raft.spool import Spool
 
@@ -24,7 +26,8 @@ MAX_BACKLOG = 1 << 23
 """Bytes of a leader's snapshot that may wait in memory for the disk."""
 
 RETRY_DELAY = 1.0
-"""Seconds after which chunks are read again, if the system has denied a thread."""
+"""Seconds after which chunks are read again, if the system has denied a thread or a read has
+failed. A disk that damages every snapshot must not keep the node busy with new ones."""
 
 
 class SnapshotStreams:
@@ -32,6 +35,7 @@ class SnapshotStreams:
 
     is_recorded: the node has a recorder. A trace contains all data, so nothing is streamed.
     send: sends a chunk that was read.
+    on_unreadable: reports a chunk that could not be read.
     on_failure: stops the node.
     directory: where temporary files go; None if snapshots are kept in memory.
     """
@@ -42,15 +46,17 @@ class SnapshotStreams:
         *,
         is_recorded: bool,
         send: Callable[[InstallSnapshot], None],
+        on_unreadable: Callable[[SnapshotUnreadable], None],
         on_failure: Callable[[StorageError], None],
     ) -> None:
         self._storage = storage
         self._streaming = None if is_recorded else streaming_of(storage)
         self._send = send
+        self._on_unreadable = on_unreadable
         self._on_failure = on_failure
         self.directory = None if self._streaming is None else self._streaming.spool_directory()
         self._unread: list[UnreadChunk] = []
-        self._reading: Future[list[InstallSnapshot]] | None = None
+        self._reading: Future[list[InstallSnapshot | SnapshotUnreadable]] | None = None
         self._flushing: Future[None] | None = None
         self._is_stopped = False
 
@@ -98,34 +104,36 @@ class SnapshotStreams:
             self._start_reading()
 
     def _start_reading(self) -> None:
-        if self._is_stopped:
+        if self._is_stopped or not self._unread:
+            self._reading = None
             return
         self._reading = get_running_loop().run_in_executor(own_threads, _read, [*self._unread])
         self._reading.add_done_callback(self._end_reading)
 
-    def _end_reading(self, reading: 'Future[list[InstallSnapshot]]') -> None:
+    def _end_reading(self, reading: 'Future[list[InstallSnapshot | SnapshotUnreadable]]') -> None:
         error = reading.exception()
         if self._is_stopped:
             return
-        if isinstance(error, StorageError):
-            self._on_failure(error)
-        elif error is not None:
+        results = reading.result() if error is None else []
+        del self._unread[: len(results)]
+        if error is not None or any(isinstance(it, SnapshotUnreadable) for it in results):
             get_running_loop().call_later(RETRY_DELAY, self._start_reading)
         else:
-            self._reading, requests = None, reading.result()
-            del self._unread[: len(requests)]
-            if self._unread:
-                self._start_reading()
-            for request in requests:
-                self._send(request)
+            self._start_reading()
+        for result in results:
+            if isinstance(result, SnapshotUnreadable):
+                self._on_unreadable(result)
+            else:
+                self._send(result)
 
 
-def _read(chunks: list[UnreadChunk]) -> list[InstallSnapshot]:
-    try:
-        return [chunk.complete(chunk.source[chunk.offset : chunk.end]) for chunk in chunks]
-    except StorageError:
-        raise
-    except Exception as error:
-        raise StorageFailed(
-            f'the snapshot cannot be read: {error!r}. Check the disk, then start the node again'
-        ) from error
+def _read(chunks: list[UnreadChunk]) -> list[InstallSnapshot | SnapshotUnreadable]:
+    results: list[InstallSnapshot | SnapshotUnreadable] = []
+    for chunk in chunks:
+        try:
+            results.append(chunk.complete(chunk.source[chunk.offset : chunk.end]))
+        except StorageCorrupted:  # its text has advice for a node that cannot start
+            results.append(SnapshotUnreadable(chunk.last_index, 'a chunk is damaged or missing'))
+        except Exception as error:  # noqa: BLE001 - a user's storage may raise anything
+            results.append(SnapshotUnreadable(chunk.last_index, describe_error(error)))
+    return results

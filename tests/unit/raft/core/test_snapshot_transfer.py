@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from consensual.raft.core.events import RequestFailed
+from consensual.raft.core.events import RequestFailed, SnapshotUnreadable
 from consensual.raft.core.messages import (
     AppendEntries,
     InstallSnapshot,
@@ -276,6 +276,16 @@ def test_leader_sends_a_damaged_snapshot_again_from_the_beginning():
                 assert core.drain(InstallSnapshot)[0].offset == 0
                 return
     raise AssertionError('the last chunk was never sent')
+
+
+def test_idle_leader_appends_one_entry_for_the_successor_of_an_unreadable_snapshot():
+    core = sending_leader()
+    index = core.state.snapshot_index
+    assert core.state.log.last_index == index
+    for chunk in core.drain(InstallSnapshot, 'c'):
+        core.step(SnapshotUnreadable(index, 'damaged'))
+        core.reply(chunk, answer_piece(chunk, received=0))
+    assert (core.state.log.last_index, core.drain(InstallSnapshot)) == (index + 1, [])
 
 
 # whole transfers

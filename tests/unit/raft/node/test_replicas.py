@@ -16,6 +16,7 @@ from consensual.raft.errors import (
     NodeNotEmpty,
     NodeUnreachable,
     NoLeader,
+    NotInUse,
     NotMember,
     OutcomeUnknown,
     TooLarge,
@@ -32,6 +33,20 @@ async def add_replicas(cluster: Cluster, names: str, **options: Any) -> None:
         cluster.make(it, peers=urls_of(cluster.names[-1]), voter=False, **options) for it in names
     ]
     await asyncio.gather(*(node.ensure_linearizable(timeout=30) for node in nodes))
+
+
+def make_without_files(cluster: Cluster, name: str, **options: Any) -> Node:
+    sender = cluster.network.sender(name)
+    node = cluster.nodes[name] = Node.from_url(
+        url_of(name), sender=sender, state_machine=Ledger(), random=Random(name), **options
+    )
+    cluster.receivers[name] = communication.Receiver(node, cluster.network.nodes)
+    cluster.receivers[name].start()
+    return node
+
+
+def problems_of(node: Node, kind: str) -> list[str]:
+    return [str(problem) for problem in node.problems() if problem.kind == kind]
 
 
 def roles(node: Node) -> tuple[str, str]:
@@ -297,3 +312,101 @@ async def test_node_that_was_started_as_a_replica_is_not_attached_as_a_voter() -
         cluster.make('r', voter=False)
         with pytest.raises(InvalidParameters, match='started as a replica'):
             await cluster['a'].operations.attach_nodes(urls_of('r'))
+
+
+@pytest.mark.parametrize('known', ['a', ''], ids=['has other peers', 'has no peers'])
+async def test_new_voter_beside_an_empty_replica_founds_no_second_cluster(known: str) -> None:
+    async with Cluster('a') as cluster:
+        await cluster['a'].execute('add')
+        cluster.network.cut_off('a')
+        await cluster.make('r', peers=urls_of(known), voter=False).start()
+        with pytest.raises(ClusterError, match='the replica r'):
+            await cluster.make('n', peers=urls_of('nr')).execute('add', timeout=2)
+        cluster.network.heal()
+        if not known:
+            await cluster['a'].operations.attach_nodes(urls_of('r'), voter=False)
+        assert await cluster['n'].execute('add') == 2
+
+
+async def test_replica_without_files_does_not_inherit_the_vote_of_its_address() -> None:
+    async with Cluster('abc') as cluster:
+        cluster.crash('c')
+        replica = make_without_files(cluster, 'c', peers=urls_of('a'), voter=False)
+        with pytest.raises(ClusterError, match='consensual demote memory://c'):
+            await replica.execute('add', timeout=3)
+        assert cluster.network.sent['a', 'c', MessageKind.INQUIRE] == 2  # one for each process
+        await cluster['a'].operations.demote(urls_of('c'))
+        assert await replica.execute('add') == 1
+        assert roles(replica) == ('ab', 'c')
+
+
+@pytest.mark.parametrize('leader', 'ar')
+async def test_voter_without_files_beside_voters_with_files_is_a_problem(leader: str) -> None:
+    async with Cluster('a') as cluster:
+        await make_without_files(cluster, 'r', peers=urls_of('a'), voter=False).execute('add')
+        assert problems_of(cluster['a'], 'files') == []
+        await cluster['a'].operations.promote(urls_of('r'))
+        await cluster['a'].operations.transfer_leadership(url_of(leader))
+        await cluster[leader].execute('add')
+        (problem,) = problems_of(cluster[leader], 'files')
+        assert 'consensual demote memory://r' in problem
+
+
+async def test_voters_that_all_lack_files_are_no_problem() -> None:
+    async with Cluster('') as cluster:
+        nodes = [make_without_files(cluster, name, peers=urls_of('abc')) for name in 'abc']
+        await asyncio.gather(*(node.execute('add') for node in nodes))
+        assert problems_of(await cluster.until_led('abc'), 'files') == []
+        cluster.crash('a')  # the next leader never gets a reply from it
+        assert problems_of(await cluster.until_led('bc'), 'files') == []
+
+
+@pytest.mark.parametrize('was_removed', [False, True])
+async def test_replica_whose_voters_are_in_another_cluster_says_so(was_removed: bool) -> None:
+    async with Cluster('a', heartbeat=1) as cluster:
+        await add_replicas(cluster, 'r')
+        await cluster['r'].execute('add', 1)
+        if was_removed:
+            cluster.network.add(cut, receiver='r')
+            await cluster.until(lambda: cluster['r'].status.awaits_readmission, 120)
+        await cluster['a'].operations.solo()
+        await cluster.until(lambda: problems_of(cluster['r'], 'cluster'))
+        assert problems_of(cluster['r'], 'leader') == problems_of(cluster['r'], 'waiting') == []
+        assert (cluster['r'].status.failure, cluster.ledgers['r'].entries) == (None, [1])
+
+
+async def test_replica_forgets_another_cluster_when_its_own_has_a_leader() -> None:
+    async with Cluster('abc') as cluster:
+        await add_replicas(cluster, 'r')
+        await cluster['c'].operations.solo()
+        cluster.network.split('r', 'ab')
+        await cluster.until(lambda: problems_of(cluster['r'], 'cluster'))
+        cluster.network.heal()
+        await cluster['r'].execute('add')
+        assert problems_of(cluster['r'], 'cluster') == []
+
+
+async def test_member_with_a_newer_version_polls_the_others_only_for_a_waiting_call() -> None:
+    async with Cluster('a') as cluster:
+        for name in 'rs':
+            ledger = Ledger()
+            ledger.processors = {**ledger.processors, 'new': str}
+            await add_replicas(cluster, name, state_machine=ledger)
+        with pytest.raises(NotInUse, match='newest version on a'):
+            await cluster['r'].execute('new')
+        cluster.network.sent.clear()
+        await asyncio.sleep(3)
+        assert [it for it in cluster.network.sent if MessageKind.GET_REPORT in it] == []
+
+
+async def test_leader_keeps_the_entries_that_a_slow_replica_lacks() -> None:
+    async with Cluster('a', snapshot_every=2) as cluster:
+        await add_replicas(cluster, 'r')
+        cluster.network.sent.clear()
+        cluster.network.cut_off('r')  # for less than an election timeout
+        for number in range(10):
+            await cluster['a'].execute('add', number)
+        await cluster['a'].take_snapshot()
+        cluster.network.heal()
+        assert await cluster['r'].query('entries') == [*range(10)]
+        assert cluster.network.sent['a', 'r', MessageKind.INSTALL_SNAPSHOT] == 0

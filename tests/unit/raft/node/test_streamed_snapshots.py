@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import sqlite3
 from contextlib import closing
 from math import ceil
@@ -91,17 +92,40 @@ async def test_streamed_backup_is_restored_by_any_storage_and_stays_usable(tmp_p
 
 
 @pytest.mark.more
-async def test_leader_stops_if_its_stored_snapshot_is_damaged(tmp_path: Path) -> None:
-    def fail(_: int) -> bytes:
-        raise StorageCorrupted('damaged')
+async def test_leader_replaces_a_snapshot_that_is_damaged_in_its_file(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def damage() -> None:
+        with (tmp_path / 'a').open('r+b') as file:
+            for found in re.finditer(b'w{2000}', file.read()):
+                file.seek(found.start() + 100)
+                file.write(b'v')
 
+    storages = {'a': SQLiteStorage(tmp_path / 'a')}
+    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
+        for _ in range(4):  # more than SQLite caches
+            await fill(cluster)
+        await cluster['a'].execute('add', 1, timeout=60)  # it follows the snapshot's checkpoint
+        damage()
+        assert await cluster['a'].attach_nodes(urls_of('b')) is None
+        assert await cluster['b'].query('entries', timeout=60) == [*TEXTS * 4, 1]
+        assert 'cannot read its snapshot' in caplog.text
+        assert 'snapshot' not in [problem.kind for problem in cluster['a'].problems()]
+
+
+@pytest.mark.more
+async def test_damaged_snapshot_is_a_problem_until_it_is_replaced(tmp_path: Path) -> None:
     storages = {'a': Streaming(tmp_path / 'a')}
     async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
         await fill(cluster)
-        storages['a'].written.read_chunk = fail
-        attaching = cluster['a'].attach_nodes(urls_of('b'))
-        assert 'damaged' in str(await asyncio.gather(attaching, return_exceptions=True))
-        assert cluster.ledgers['b'].entries == []
+        storages['a'].written.read_chunk = Mock(side_effect=StorageCorrupted('damaged'))
+        cluster.ledgers['a'].entries.append(object())  # so that the next snapshot fails
+        attaching = asyncio.create_task(cluster['a'].attach_nodes(urls_of('b')))
+        await until(lambda: 'cannot read its snapshot' in str(cluster['a'].problems()))
+        cluster.ledgers['a'].entries.pop()
+        await cluster['a'].take_snapshot()
+        assert await attaching is None
+        assert await cluster['b'].query('entries', timeout=60) == TEXTS
 
 
 async def test_wrapper_that_forwards_attributes_has_not_opted_in(tmp_path: Path) -> None:
