@@ -29,6 +29,10 @@ R = TypeVar('R')
 Raises = type[Exception] | Iterable[type[Exception]]
 """One class of exceptions, or several."""
 
+ENDED_BY_QUOTA = '{"name":"consensual.EndedByQuota","args":[],"attributes":{}}'
+"""`ProcessorFailed.declared` of a command that has run, and raised a `QuotaExceeded` which it does
+not declare. No class of a user has that name."""
+
 _RESERVED = ConsensualError, BaseExceptionGroup, StopIteration, StopAsyncIteration
 
 _OF_OS_ERROR = 'errno', 'strerror', 'filename', 'filename2'
@@ -195,7 +199,12 @@ class DeclaredExceptions:
         if not failure.declared:
             return failure
         if failure.declared == BEYOND_QUOTA:
-            return Overloaded(str(failure))
+            refusal = Overloaded(str(failure))
+            refusal.__cause__ = QuotaExceeded(str(failure))
+            return refusal
+        if failure.declared == ENDED_BY_QUOTA:  # only a node has the original cause
+            failure.__cause__ = failure.__cause__ or QuotaExceeded(str(failure))
+            return failure
         try:
             data = json.decode(failure.declared, type=ExceptionData)
             error = self._declared[data.name].build(data)

@@ -48,7 +48,8 @@ async def test_caller_gets_it_from_the_body_of_a_command_that_names_it(
     async with cluster:
         await until(lambda: limit_of(cluster) == 1000)
         start = get_running_loop().time()
-        with pytest.raises(error, match='quota'):
+        with pytest.raises(error, match='quota') as caught:
             await getattr(shed, name)()
         assert round(get_running_loop().time() - start) == seconds
+        assert isinstance(caught.value.__cause__, QuotaExceeded)
         assert shed.used == 5000
