@@ -1,7 +1,8 @@
 """Run some tests with the oldest versions of the dependencies that the package allows.
 
 `python .ci/oldest.py` installs them into `build/oldest`: first those of the package itself, then
-those of its extras. The extras need a later yarl than the package.
+those of its extras. The extras need a later yarl than the package. Pydantic comes last. It is no
+dependency, so only the manual states its oldest version.
 """
 
 # ruff: noqa: T201 - a program that prints
@@ -14,7 +15,7 @@ from environment import LOCK, ROOT, create, install_packages, python_of
 
 FOLDER = ROOT / 'build' / 'oldest'
 TOOLS = (
-    *('grpcio', 'hypothesis', 'looptime', 'psutil', 'trustme'),
+    *('attrs', 'grpcio', 'hypothesis', 'looptime', 'psutil', 'trustme'),
     *('pytest', 'pytest-asyncio', 'pytest-xdist'),
 )
 STEPS = {
@@ -28,6 +29,11 @@ STEPS = {
         'tests/unit/http',
         'tests/unit/etcd/test_grpc_port.py',
         'tests/unit/cli/test_demo_live.py',
+    ),
+    'docs/guides/types.md': (
+        'tests/integration/objects/test_model_as_state.py',
+        'tests/integration/objects/test_models.py',
+        'tests/integration/objects/test_pydantic.py',
     ),
 }
 """The files that state the oldest versions, and the tests that use these packages."""
