@@ -8,8 +8,7 @@ small requests nor other nodes. See `backpressure` for responses.
 from asyncio import Event, get_running_loop
 from asyncio import timeout as time_limit
 from collections import OrderedDict
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
 from typing import Self
 
 from consensual._net.refusals import Refusals
@@ -178,8 +177,26 @@ class Admission:
         Raises `Overloaded` when the patience is over, or at once if too many requests wait.
         """
         if size > TINY and not self._claims:
-            budget = self._budgets.small if size <= SMALL else self._budgets.large
-            await self._claim(budget, COPIES * size, min(size, buffered))
+            await self._claim(self._budget_for(size), COPIES * size, min(size, buffered))
+
+    async def wait_for_turn(
+        self, turn: Callable[[], Awaitable[None]], size: int, buffered: int, *, grace: float
+    ) -> None:
+        """Wait without a claim while the connection of a request receives earlier ones.
+
+        A claim would keep out other clients with memory that this request cannot use yet. Only its
+        `buffered` bytes count, as for a request that waits for memory.
+
+        grace: seconds for which it may wait beyond its patience.
+
+        Raises `Overloaded` after that time, or at once if too many requests wait.
+        """
+        budget = self._budget_for(size)
+        if not await self._wait(budget, turn, buffered, self._patience + grace):
+            raise self._budgets.refuse(budget)
+
+    def _budget_for(self, size: int) -> Budget:
+        return self._budgets.small if size <= SMALL else self._budgets.large
 
     async def admit_json(self, text: bytes) -> None:
         """Wait for the memory to decode and handle a JSON text. Raises `Overloaded`."""
@@ -191,21 +208,31 @@ class Admission:
         if budget.has_room(size):
             self._claims += (budget.claim(size),)
             return
-        if budget.buffered + buffered > budget.limit:
-            raise self._budgets.refuse(budget)
-        granted, loop = Event(), get_running_loop()
-        self._claims += (claim := budget.claim(size, granted.set),)
-        budget.buffered += buffered
-        start = loop.time()
-        try:
-            with suppress(TimeoutError):
-                async with time_limit(self._patience - self.waited):
-                    await granted.wait()
-        finally:
-            budget.buffered -= buffered
-        self.waited = min(self.waited + loop.time() - start, self._patience)
+        granted = Event()
+        claim = budget.claim(size, granted.set)
+        self._claims += (claim,)
+        await self._wait(budget, granted.wait, buffered, self._patience - self.waited)
         if not claim.is_granted:
             raise self._budgets.refuse(budget)
+
+    async def _wait(
+        self, budget: Budget, event: Callable[[], Awaitable[object]], buffered: int, timeout: float
+    ) -> bool:
+        """Count the buffered bytes until the event. Return False after the timeout, or if full."""
+        if budget.buffered + buffered > budget.limit:
+            return False
+        loop = get_running_loop()
+        start = loop.time()
+        budget.buffered += buffered
+        try:
+            async with time_limit(timeout):
+                await event()
+        except TimeoutError:
+            return False
+        finally:
+            budget.buffered -= buffered
+            self.waited = min(self.waited + loop.time() - start, self._patience)
+        return True
 
 
 ITEM_SIZE = 100

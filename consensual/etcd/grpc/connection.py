@@ -222,12 +222,16 @@ class Connection(Protocol):
 
     def allow(self, call: 'Call', size: int, received: int) -> None:
         """Let the client go on with a message of `size` bytes, at once or when it is its turn."""
-        if size > STREAM_WINDOW:
-            self._large[call] = None
-            if call not in islice(self._large, LARGE_REQUESTS):
-                return
-        self.http2.allow(call.stream, max(size, STREAM_WINDOW) - received)
-        self._turns.add(self)
+        if self.take_turn(call, size):
+            self.http2.allow(call.stream, max(size, STREAM_WINDOW) - received)
+            self._turns.add(self)
+
+    def take_turn(self, call: 'Call', size: int) -> bool:
+        """Return whether a message of `size` bytes may arrive now. If not, the call is queued."""
+        if size <= STREAM_WINDOW:
+            return True
+        self._large[call] = None
+        return call in islice(self._large, LARGE_REQUESTS)
 
     def end_message(self, call: 'Call') -> None:
         """Let the next large message arrive, if the call has received one or waited for one."""
@@ -441,6 +445,18 @@ class Call:
     async def until_announced(self) -> None:
         """Wait until `next_size` of the first request is known, or until none can arrive."""
         while self.next_size is None and not self._has_all_requests and self.code is None:
+            self._readable = get_running_loop().create_future()
+            await self._readable
+
+    def take_turn(self) -> bool:
+        """Queue the announced request at its connection. Return False while it has to wait."""
+        if self._has_all_requests or self.code is not None:  # nothing more will arrive
+            return True
+        return self.connection.take_turn(self, PREFIX.size + (self.next_size or 0))
+
+    async def until_turn(self) -> None:
+        """Wait until `take_turn` succeeds."""
+        while not self.take_turn():
             self._readable = get_running_loop().create_future()
             await self._readable
 

@@ -370,6 +370,8 @@ async def _admit(call: Call, limit: int, admission: Admission) -> None:
         await _in_time(call.until_announced())
     size = call.next_size or 0
     if TINY < size <= limit:  # `Call.take` refuses a larger one
+        if not call.take_turn():
+            await admission.wait_for_turn(call.until_turn, size, STREAM_WINDOW, grace=BODY_TIMEOUT)
         await admission.admit(size, STREAM_WINDOW)
 
 

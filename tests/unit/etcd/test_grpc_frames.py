@@ -173,6 +173,46 @@ async def test_large_request_gets_no_window_without_memory_and_waits_for_half_it
         assert (wire.status(5), limits.budgets.used, limits.budgets.waiting) == ('0', 0, 0)
 
 
+async def begin_uploads(wire: Wire, data: bytes, count: int) -> range:
+    """Begin so many puts, each as far as its first window; return their streams."""
+    streams = range(1, 2 * count, 2)
+    for stream in streams:
+        await wire.send(wire.requests.begin(PUT) + f.data_frames(stream, data[:WINDOW], 0))
+    return streams
+
+
+async def test_slow_uploader_keeps_out_no_large_write_of_another_client() -> None:
+    limits = Backpressure()
+    limits.budgets.large.limit = 4_000_000  # for three of these requests
+    async with serving(limits) as server:
+        slow = await connect(server)
+        data = message(PUT, key=b'a', value=bytes(200_000))
+        streams = await begin_uploads(slow, data, 5)
+        other = await connect(server)
+        await begin_uploads(other, data, 1)
+        assert other.allowed.get(1) == len(data) - WINDOW
+        await other.send(f.data_frames(1, data[WINDOW:]))
+        for stream in streams:
+            await asyncio.sleep(2)
+            await slow.send(f.data_frames(stream, data[WINDOW:]))
+        await asyncio.sleep(0.01)
+        assert [other.status(1), *map(slow.status, streams)] == ['0'] * 6
+
+
+async def test_requests_that_wait_for_their_turn_are_bounded_by_the_budget() -> None:
+    limits = Backpressure()
+    budget = limits.budgets.large
+    budget.limit = 13 * WINDOW  # also the memory for two of these requests
+    async with serving(limits) as server:
+        wire = await connect(server)
+        streams = await begin_uploads(wire, message(PUT, key=b'a', value=bytes(70_000)), 17)
+        assert [*map(wire.status, streams)] == [None] * 15 + ['8'] * 2
+        await wire.send(frame(f.RESET, (8).to_bytes(4), 9))
+        assert budget.buffered == 12 * WINDOW
+        await asyncio.sleep(21)
+        assert (budget.used, budget.buffered) == (0, 0)
+
+
 async def test_client_that_does_not_read_is_not_read_either() -> None:
     async with serving() as server:
         wire = await connect(server)
