@@ -461,9 +461,10 @@ def _storage(
     """
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - not needed without files
     from consensual.storage.directory import adopt_readdressed, file_name  # noqa: PLC0415
+    from consensual.storage.sqlite.files import make_directory  # noqa: PLC0415
 
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_directory(directory)
     except OSError as error:
         raise StorageFailed(
             f'data={str(directory)!r} cannot be used as a directory: {error}'

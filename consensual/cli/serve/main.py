@@ -281,6 +281,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
     from consensual.http.receiver import assemble  # noqa: PLC0415
     from consensual.objects.preparation import keep_prepared  # noqa: PLC0415 - not for other commands
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - SQLite may be missing
+    from consensual.storage.sqlite.files import make_directory  # noqa: PLC0415
 
     shutdown, is_started = asyncio.Event(), asyncio.Event()
     _set_on_signals(shutdown, is_started)
@@ -294,7 +295,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
 
     def make_node(url: URL, sender: Sender) -> Node:
         try:
-            config.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_directory(config.data_dir, 0o700)
         except OSError as error:
             raise ConfigError(
                 f'cannot create the directory {config.data_dir} for data-dir: {reason(error)}; '

@@ -81,6 +81,15 @@ def sync_directory(path: Path) -> None:
             os.close(directory)
 
 
+def make_directory(path: Path, mode: int = 0o777) -> None:
+    """Create a directory and its parents durably, unless they exist. Raises `OSError`."""
+    missing = [each for each in (path, *path.parents) if not os.path.lexists(each)]
+    path.mkdir(mode=mode, parents=True, exist_ok=True)
+    for directory in missing:
+        with suppress(PermissionError):  # the parent may allow writing, but not reading
+            sync_directory(directory.parent)
+
+
 def target_of(path: Path) -> Path:
     """Return the path after which SQLite names the other files of a database.
 

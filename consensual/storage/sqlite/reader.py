@@ -7,6 +7,7 @@ written.
 
 import os
 import sqlite3
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
@@ -29,7 +30,7 @@ from consensual.storage.sqlite.files import (
     wal_of,
 )
 from consensual.storage.sqlite.schema import APPLICATION_ID, FORMAT, LATEST_FORMAT, Row
-from consensual.storage.sqlite.wal import damaged_frame, has_frame, restore_header
+from consensual.storage.sqlite.wal import damaged_frame, has_frame, reserve_frames, restore_header
 
 PAGE_SIZE = 4096
 """Bytes of a database page. The write-ahead log consists of frames, each with a changed page."""
@@ -100,13 +101,40 @@ def open_exclusive(path: Path) -> sqlite3.Connection:
         connection.execute('COMMIT')
     except BaseException as error:
         if connection is not None:
-            connection.close()  # or it would keep the lock
+            close_exclusive(connection, path)  # or it would keep the lock
         if isinstance(error, sqlite3.Error | OSError):
             raise to_storage_error(error, path, 'opening') from error
         if isinstance(error, UnicodeDecodeError):  # SQLite's message quotes the damaged schema
             raise corrupted(path, 'the schema', 'cannot be decoded') from error
         raise
     return connection
+
+
+def close_exclusive(connection: sqlite3.Connection, path: Path) -> None:
+    """Close the result of `open_exclusive`. SQLite merges the write-ahead log, and deletes it.
+
+    After an interrupted checkpoint, the log stays: the file would be refused without it.
+    """
+    log = wal_of(path)
+    with closing(connection), suppress(sqlite3.Error, OSError, UnicodeDecodeError):
+        if not has_frame(log) or _read_wal_state(connection)[0] != records.WAL_NEEDED:
+            return
+        if sys.version_info >= (3, 12):
+            connection.setconfig(sqlite3.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE)
+        else:
+            _close_and_put_back(connection, log)
+
+
+def _close_and_put_back(connection: sqlite3.Connection, log: Path) -> None:
+    """Let the log outlive the connection under a second name. Merging it again changes nothing."""
+    kept = Path(f'{log}.kept')
+    kept.unlink(missing_ok=True)
+    os.link(log, kept)
+    connection.close()
+    with suppress(FileExistsError):  # SQLite keeps a log that it cannot merge
+        os.link(kept, log)
+    sync_directory(log.parent)
+    kept.unlink()
 
 
 def open_read_only(path: Path) -> sqlite3.Connection:
@@ -187,6 +215,35 @@ def checkpoint(connection: sqlite3.Connection) -> None:
         _set_meta(connection, 'wal', f'{records.WAL_INCLUDED} {name}')
 
 
+def checkpoint_or_postpone(connection: sqlite3.Connection, path: Path) -> None:
+    """Make a `checkpoint`. If the main file cannot grow, replace 'needed' by 'postponed'.
+
+    After a full disk, an operator may well run `VACUUM`. That merges the log and deletes it, and
+    with 'needed' the complete file would be refused. A merge that fails again may copy 'postponed',
+    too. But it leaves the file shorter than its header says, which SQLite reports as damage.
+
+    Raises `sqlite3.Error` or `OSError`, also if the checkpoint is postponed.
+    """
+    size = _first_value(connection, 'PRAGMA page_count') * PAGE_SIZE
+    if _is_shorter(path, size):
+        reserve_frames(wal_of(path), 2)  # or 'needed' could take the last room of the disk
+    try:
+        checkpoint(connection)
+    except sqlite3.Error:
+        if _is_shorter(path, size):
+            with suppress(sqlite3.Error):
+                _, name = _read_wal_state(connection)
+                _set_meta(connection, 'wal', f'{records.WAL_POSTPONED} {name}')
+        raise
+
+
+def _is_shorter(path: Path, size: int) -> bool:
+    try:
+        return path.stat().st_size < size
+    except OSError:  # the connection can still use a file that was removed; see `rescue`
+        return False
+
+
 def check_wal(path: Path) -> None:
     """Check the write-ahead log of a killed node, before SQLite merges it into the main file.
 
@@ -221,7 +278,8 @@ def check_wal(path: Path) -> None:
         connection = open_read_only(path)
         connection.close()
     frame = damaged_frame(log)
-    if frame == 0 and _read_wal_state_of(path, 'immutable=1')[0] == records.WAL_INCLUDED:
+    merged = records.WAL_INCLUDED, records.WAL_POSTPONED
+    if frame == 0 and _read_wal_state_of(path, 'immutable=1')[0] in merged:
         return  # a power cut interrupted the first write after a start: the main file is complete
     if frame is not None:
         record = f'frame {frame}' if frame else 'the header'  # frames are counted from 1

@@ -13,7 +13,7 @@ from pathlib import Path
 from secrets import token_hex
 
 from consensual.raft.errors import StorageFailed, StorageMismatch
-from consensual.storage.sqlite.files import create_private, sync_directory, wal_of
+from consensual.storage.sqlite.files import create_private, make_directory, sync_directory, wal_of
 from consensual.storage.sqlite.reader import checkpoint
 
 
@@ -58,7 +58,7 @@ class OpenFiles:
 
     def _copy(self, connection: sqlite3.Connection) -> Path:
         """Copy the database to its path, or beside it if other files are there; return where."""
-        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(self._path.parent, 0o700)
         copy = self._path.with_name(f'{self._path.name}.{token_hex(4)}.saved')
         create_private(copy)
         with closing(sqlite3.connect(copy)) as target:

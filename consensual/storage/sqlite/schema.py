@@ -121,8 +121,10 @@ LOG_ROW_BYTES = 1 << 18
 Encoding a row blocks all threads, so a row must not be much larger.
 """
 
-WAL_NEEDED, WAL_INCLUDED = 'needed', 'included'
-"""States of the row 'wal' in the table `meta`: see `reader.checkpoint`."""
+WAL_NEEDED = 'needed'
+WAL_INCLUDED = 'included'
+WAL_POSTPONED = 'postponed'
+"""States of the row 'wal' in the table `meta`: see `reader.checkpoint_or_postpone`."""
 
 SET_META = (
     'INSERT INTO meta VALUES (?, ?, ?) '

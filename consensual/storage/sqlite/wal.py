@@ -9,6 +9,8 @@ import os
 import struct
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -27,6 +29,9 @@ _VERSION = 3007000
 """Second word of every log."""
 
 _WORD_MASK = 0xFFFFFFFF
+
+_SECTOR = 512
+"""Bytes of the smallest block that a disk writes as a whole."""
 
 Sums = tuple[int, int]
 """The two words of a checksum. Each checksum in the log also covers everything before it."""
@@ -138,9 +143,28 @@ def clear_torn_end(path: Path) -> None:
         for offset in offsets:
             file.seek(offset)
             file.write(bytes(_FRAME.size))  # without its salts, a frame is not current any more
-        if offsets:
-            file.flush()
-            sync(file.fileno())
+        file.flush()
+        # Also without torn frames: the process may have been killed before its last sync. A power
+        # cut could then tear that transaction and keep the next one, which looks like damage.
+        sync(file.fileno())
+
+
+def reserve_frames(path: Path, count: int) -> None:
+    """Extend the log with zeros, unless so many further frames fit into it. Raises `OSError`.
+
+    Only the process that has locked the database may call this, between two transactions.
+    """
+    with suppress(FileNotFoundError), path.open('r+b') as file:
+        header = _read_header(file)
+        if header is None:
+            return
+        frame_size = _FRAME.size + header.page_size
+        places = (file.seek(0, os.SEEK_END) - _HEADER.size) // frame_size
+        file.seek(_HEADER.size + max(0, places - count) * frame_size)
+        last_frames = _frames(file, header.page_size, header.salts)
+        free = sum(not frame.is_current for frame in last_frames)
+        file.seek(0, os.SEEK_END)
+        file.write(bytes((count - free) * frame_size))
 
 
 def _read_header(file: BinaryIO) -> _Header | None:
@@ -188,11 +212,21 @@ def _find_damage(file: BinaryIO) -> int | None:
     sums = header.sums
     frames = _frames(file, header.page_size, header.salts)
     for frame in frames:
-        sums = _continue_sums(sums, frame.content, header.byte_order)
-        if not frame.is_current or frame.sums != sums:
+        if not _is_intact(frame, sums, header):
             # The log ends here, unless a later transaction follows: then this frame was damaged.
-            return frame.number if _has_later_transaction(frame, frames) else None
+            is_damage = _has_second_transaction(chain([frame], frames), sums, header)
+            return frame.number if is_damage else None
+        sums = frame.sums
     return None
+
+
+def _is_intact(frame: _Frame, sums: Sums, header: _Header) -> bool:
+    """Return whether a frame is current, and continues the checksum `sums` of the one before it."""
+    return frame.is_current and frame.sums == _continue_sums(sums, frame.content, header.byte_order)
+
+
+def _offset_of(frame: _Frame, header: _Header) -> int:
+    return _HEADER.size + (frame.number - 1) * (_FRAME.size + header.page_size)
 
 
 def _offsets_of_torn_frames(file: BinaryIO) -> list[int]:
@@ -204,13 +238,12 @@ def _offsets_of_torn_frames(file: BinaryIO) -> list[int]:
     is_valid = True  # false from the first invalid frame on: a checksum covers all frames before it
     torn: list[int] = []
     for frame in _frames(file, header.page_size, header.salts):
-        if is_valid:
-            sums = _continue_sums(sums, frame.content, header.byte_order)
-            is_valid = frame.is_current and frame.sums == sums
+        is_valid = is_valid and _is_intact(frame, sums, header)
+        sums = frame.sums
         if is_valid and frame.is_commit:
             torn.clear()  # the frames up to here belong to complete transactions
         elif frame.is_current:
-            torn.append(_HEADER.size + (frame.number - 1) * (_FRAME.size + header.page_size))
+            torn.append(_offset_of(frame, header))
     return torn
 
 
@@ -237,17 +270,29 @@ def _frames(file: BinaryIO, page_size: int, current_salts: list[int]) -> Iterato
         yield _Frame(number, is_current, is_commit, header[:8] + page, (sum_0, sum_1))
 
 
-def _has_later_transaction(frame: _Frame, later_frames: Iterator[_Frame]) -> bool:
-    """Return whether another transaction begins after the transaction of this frame.
+def _has_second_transaction(frames: Iterator[_Frame], sums: Sums, header: _Header) -> bool:
+    """Return whether a transaction ends among these frames, and a current frame follows it.
 
-    later_frames: the frames after this one. Those that are not current do not count.
+    sums: the checksum before the first of them.
     """
-    has_ended = frame.is_current and frame.is_commit
-    for later in later_frames:
-        if later.is_current and has_ended:
-            return True
-        has_ended = has_ended or (later.is_current and later.is_commit)
+    for frame in frames:
+        if _ends_transaction(frame, sums, header):
+            return any(later.is_current for later in frames)
+        sums = frame.sums
     return False
+
+
+def _ends_transaction(frame: _Frame, sums: Sums, header: _Header) -> bool:
+    """Return whether a frame is certainly the last one of a current transaction.
+
+    In every 64th frame, a sector ends between the commit mark and the salts. A power cut can leave
+    the mark of an old frame beside new salts, so there the checksum must confirm the mark.
+    """
+    if not (frame.is_current and frame.is_commit):
+        return False
+    salts_offset = _offset_of(frame, header) + 8
+    is_split = salts_offset % _SECTOR == 0
+    return not is_split or _is_intact(frame, sums, header)
 
 
 def _continue_sums(sums: Sums, content: bytes, byte_order: str) -> Sums:

@@ -38,7 +38,8 @@ from consensual.storage.sqlite.reader import (
     CHECKPOINT_FRAMES,
     PAGE_SIZE,
     Reader,
-    checkpoint,
+    checkpoint_or_postpone,
+    close_exclusive,
     open_exclusive,
     preallocate_wal,
 )
@@ -119,6 +120,7 @@ class Database:
         self._logged_bytes = 0  # since the last staged chunk
         self._frames = 0  # estimated number of frames in the write-ahead log since a checkpoint
         self._is_preallocated = False
+        self._lacks_wal = False  # the file was loaded without a log that it needs
         self._files: OpenFiles | None = None  # None until the file is loaded
         self.failure: StorageError | None = None
 
@@ -145,20 +147,20 @@ class Database:
         self._connection = open_exclusive(self._path)
         try:
             reader = Reader(self._connection, self._path)
-            lacks_wal = reader.lacks_wal()
+            self._lacks_wal = reader.lacks_wal()
             if not accept_missing_wal:
                 reader.require_wal()
             stored = reader.stored(streamed=streamed)
             if was_killed:
                 clear_torn_end(wal_of(self._path))
-            if not lacks_wal:  # a checkpoint would mark the file as complete
+            if not self._lacks_wal:  # a checkpoint would mark the file as complete
                 self._prepare(self._connection, stored, reader.format)
             self._format = reader.format
             self._files = OpenFiles(self._path)
         except BaseException as error:
             # The traceback refers to cursors. Delete them now: another thread must not do it.
             clear_frames(error.__traceback__)
-            self._connection.close()
+            close_exclusive(self._connection, self._path)
             self._connection = None
             raise
         self._cursor = self._connection.cursor()
@@ -287,8 +289,8 @@ class Database:
         if self._frames >= CHECKPOINT_FRAMES:
             self._frames = 0
             try:
-                checkpoint(self._cursor.connection)
-            except sqlite3.Error as error:
+                checkpoint_or_postpone(self._cursor.connection, self._path)
+            except (sqlite3.Error, OSError) as error:
                 self._frames = 1  # not 0, so that `close` tries again
                 failure = to_storage_error(error, self._path, 'writing to')
                 # On a full disk, writes may still succeed: the log reuses the space that it has.
@@ -307,11 +309,14 @@ class Database:
             # SQLite merges the log into the file when the connection is closed. The row 'wal' must
             # read 'included' by then, also after a failed write: see `checkpoint`.
             if self._frames:
-                checkpoint(connection)
+                checkpoint_or_postpone(connection, self._path)
             # A reader may have left a shared memory file. This connection has the lock, so no
             # reader uses that file now.
             shared_memory_of(self._path).unlink(missing_ok=True)
-        connection.close()
+        if self._lacks_wal:  # the frames of a failed write must not pass for the missing log
+            connection.close()
+        else:
+            close_exclusive(connection, self._path)
 
     def _prepare(
         self, connection: sqlite3.Connection, stored: Stored | None, file_format: int
@@ -329,8 +334,8 @@ class Database:
         try:
             if file_format < FORMAT:
                 format_1.convert(connection, stored)
-            checkpoint(connection)
-        except sqlite3.Error as error:
+            checkpoint_or_postpone(connection, self._path)
+        except (sqlite3.Error, OSError) as error:
             raise to_storage_error(error, self._path, 'preparing') from error
 
     def _write(self, write: Write) -> None:

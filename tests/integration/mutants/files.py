@@ -95,7 +95,7 @@ FILES = (
     ),
     Mutant(
         'converts_a_file_whose_log_is_missing',
-        Edit(SQLITE_WRITER, '            if not lacks_wal:', '            if True:'),
+        Edit(SQLITE_WRITER, '            if not self._lacks_wal:', '            if True:'),
         'a file without its write-ahead log is refused',
         0,
         killed_by=(

@@ -123,7 +123,9 @@ async def test_thread_makes_the_checkpoints_of_inline_writes(
 ) -> None:
     """Or the write-ahead log would grow without a limit."""
     threads = []
-    monkeypatch.setattr(writer, 'checkpoint', lambda _: threads.append(current_thread()))
+    monkeypatch.setattr(
+        writer, 'checkpoint_or_postpone', lambda *_: threads.append(current_thread())
+    )
     monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', CHECKPOINT_FRAMES // 8)
     for _ in range(CHECKPOINT_FRAMES // 8):
         await disk.append()

@@ -143,7 +143,7 @@ def test_torn_write_is_erased_at_the_start(
     make_files_of_killed_node(target)
     frames = (written_in(log.read_bytes()) - 32) // FRAME
     damage(log, frames)
-    monkeypatch.setattr('consensual.storage.sqlite.writer.checkpoint', lambda _: None)
+    monkeypatch.setattr('consensual.storage.sqlite.writer.checkpoint_or_postpone', lambda *_: None)
     with closing(Database(link)) as database:
         database.load()
         assert written_in(log.read_bytes()) == 32 + (frames - 1) * FRAME

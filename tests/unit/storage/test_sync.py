@@ -1,13 +1,31 @@
-"""On macOS, a sync flushes the cache of the drive. The system calls are imitated."""
+"""What the library changes outside SQLite is synced, so that a power cut cannot undo it."""
 
 import errno
 import os
+import shutil
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
+from yarl import URL
 
-from consensual.storage.sqlite.files import sync_directory
+from consensual import Cluster
+from consensual.cli.config import Config, ConfigError, Secrets
+from consensual.cli.serve.main import serve
+from consensual.machines import Lock
+from consensual.raft.errors import StorageError
+from consensual.storage.backup import write_backup
+from consensual.storage.directory import adopt_readdressed
+from consensual.storage.sqlite.files import sync_directory, wal_of
+from consensual.storage.sqlite.reader import PREALLOCATED_WAL_SIZE, check_wal
+from consensual.storage.sqlite.writer import Database
+from tests.unit.storage.kill_points import load
+from tests.unit.storage.sqlite_files import FRAME, HARD_STATE, append, written_in
+from tests.unit.storage.test_backup import BACKUP
+from tests.unit.storage.test_sqlite_failed_checkpoints import failing_steps
+from tests.unit.storage.test_sqlite_missing_wal import killed_after
 
 fcntl = pytest.importorskip('fcntl')
 
@@ -34,3 +52,111 @@ def test_macos_gets_a_full_sync_where_the_file_system_has_one(
         patch.setattr(os, 'fsync', lambda _: calls.append('fsync'))
         sync_directory(tmp_path)
     assert calls == expected
+
+
+Synced = dict[Path, bytes | list[str]]
+
+
+@pytest.fixture(name='synced')
+def record_syncs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unsynced: None) -> Synced:  # noqa: ARG001
+    """Return the content of each file, and the names in each directory, at its latest sync."""
+    synced: Synced = {}
+
+    def record(descriptor: int, *_: object) -> None:
+        for path in tmp_path, *tmp_path.rglob('*'):
+            if os.path.samestat(path.stat(), os.fstat(descriptor)):
+                names = sorted(each.name for each in path.glob('*'))
+                synced[path] = names if path.is_dir() else path.read_bytes()
+
+    monkeypatch.setattr('fcntl.fcntl' if sys.platform == 'darwin' else 'os.fsync', record)
+    return synced
+
+
+def test_name_of_a_new_database_is_synced(tmp_path: Path, synced: Synced) -> None:
+    load(tmp_path / 'node.db')
+    assert synced == {tmp_path: ['node.db', 'node.db-wal']}
+
+
+def test_new_directories_of_a_cluster_are_synced(tmp_path: Path, synced: Synced) -> None:
+    Cluster('memory://a', peers=['memory://a'], data=tmp_path / 'var' / 'data')
+    assert synced == {tmp_path: ['var'], tmp_path / 'var': ['data']}
+
+
+@pytest.mark.asyncio
+async def test_new_directory_of_serve_is_synced(
+    tmp_path: Path, synced: Synced, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr('consensual.cli.serve.main.on_shutdown_signal', lambda _: None)
+    config = Config(URL('http://127.0.0.1:7000'), tmp_path / 'data', quota=1)
+    with pytest.raises(ConfigError, match='quota'):  # which ends it before it listens
+        await serve(config, Secrets(), Lock())
+    assert synced == {tmp_path: ['data']}
+
+
+def test_final_name_of_a_backup_is_synced(tmp_path: Path, synced: Synced) -> None:
+    write_backup(tmp_path / 'backup.db', BACKUP)
+    assert synced[tmp_path] == ['backup.db']
+
+
+def test_new_name_of_a_readdressed_file_is_synced(tmp_path: Path, synced: Synced) -> None:
+    with closing(Database(tmp_path / 'old.db')) as database:
+        database.load()
+        hard_state = replace(HARD_STATE, is_attached=False, node_id='a')
+        database.write(replace(append(1), hard_state=hard_state))
+    assert adopt_readdressed([tmp_path / 'old.db'], URL('memory://a'), tmp_path / 'new.db')
+    assert synced[tmp_path] == ['new.db']
+
+
+def test_names_of_a_rescued_file_and_its_directory_are_synced(
+    tmp_path: Path, synced: Synced
+) -> None:
+    data = tmp_path / 'data'
+    data.mkdir()
+    with closing(Database(data / 'node.db')) as database:
+        database.load()
+        shutil.rmtree(data)
+        database.check_files()
+    assert synced == {tmp_path: ['data'], data: ['node.db']}
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason='SQLite never deletes that log there')
+def test_name_of_a_log_that_was_put_back_is_synced(tmp_path: Path, synced: Synced) -> None:
+    load(tmp_path / 'node.db')
+    synced.clear()
+    with failing_steps(range(2, 3)), pytest.raises(StorageError):
+        load(tmp_path / 'node.db')
+    assert 'node.db-wal' in synced[tmp_path]
+
+
+def test_preallocated_log_is_synced(tmp_path: Path, synced: Synced) -> None:
+    with closing(Database(tmp_path / 'node.db')) as database:
+        database.load()
+        database.write(append(1))
+        database.checkpoint_if_due()
+    assert len(synced[tmp_path / 'node.db-wal']) == PREALLOCATED_WAL_SIZE
+
+
+def test_restored_header_of_the_log_is_synced(tmp_path: Path, synced: Synced) -> None:
+    killed = killed_after(tmp_path / 'node.db', 3)
+    content = wal_of(killed).read_bytes()
+    wal_of(killed).write_bytes(bytes(16) + content[16:])
+    check_wal(killed)
+    assert synced[wal_of(killed)] == content
+
+
+def test_log_of_a_killed_node_is_synced_before_it_grows(tmp_path: Path, synced: Synced) -> None:
+    """Otherwise a power cut could tear its last write and keep the next: that looks like damage."""
+    killed = killed_after(tmp_path / 'node.db', 3)
+    content = wal_of(killed).read_bytes()
+    load(killed)
+    assert synced[wal_of(killed)] == content
+
+
+def test_erased_end_of_a_torn_write_is_synced(tmp_path: Path, synced: Synced) -> None:
+    killed = killed_after(tmp_path / 'node.db', 3)
+    content = bytearray(wal_of(killed).read_bytes())
+    end = written_in(content)
+    content[end - 1] ^= 1
+    wal_of(killed).write_bytes(content)
+    load(killed)
+    assert written_in(synced[wal_of(killed)]) == end - FRAME
