@@ -312,7 +312,7 @@ async def test_other_files_and_newer_formats_are_refused_and_left_as_they_are(
     for path, error, text in (
         (notes, StorageCorrupted, r'notes\.txt is not an SQLite file'),
         (other, StorageFailed, r'other\.db is an SQLite file of another application'),
-        (newer, StorageFailed, r'node\.db has format 99.*up to 5: use the version'),
+        (newer, StorageFailed, r'node\.db has format 99.*up to 6: use the version'),
     ):
         content = path.read_bytes()
         with pytest.raises(error, match=text):
