@@ -331,7 +331,7 @@ class MethodMachine:
     def _query(self, part: ReplicatedPart, method: Method) -> Processor:
         """Return a function that runs a query with its arguments: a record, or a dict."""
         run = method.bind(part.root, part.path)
-        decode = self._with_hooks(method, method.packer.decode)
+        decode = self._with_hooks(method, method.decode)
 
         def handle(arguments: Any) -> Any:
             if not isinstance(arguments, method.packer.type):  # from `Client`, REST or `Node.query`
