@@ -86,7 +86,7 @@ class Commands:
 
     Every release has the command `transaction`. `base64_put` is faster. `base64_transaction` is
     shorter for binary values, and can hold etcd's largest request. These two are used only when
-    protocol version 2 or later is active in the cluster; see `NodeStatus.in_use`.
+    protocol version 2 or later is active in the cluster.
     """
 
     def __init__(self, node: 'raft.Node') -> None:
@@ -122,9 +122,8 @@ class Commands:
 
     def _check_version(self) -> bool:
         """Find out whether all members have the commands with base64, and return that."""
-        version = self._node.status.in_use.partition(',')[0]
         is_known = {'base64_put', 'base64_transaction'} <= self._node.processors.keys()
-        self._has_base64 = is_known and version not in ('', 'consensual 1')
+        self._has_base64 = is_known and self._node.status.protocol_version >= 2
         self._checked_at = get_running_loop().time()
         return self._has_base64
 

@@ -46,7 +46,6 @@ from consensual.raft.errors import InvalidParameters, LeaseLost
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, Lease, MachineHooks, Processor, unshared
 from consensual.raft.overview import LOCKS_SHOWN, LockOverview, Overview
-from consensual.raft.records import PROTOCOL_2, PROTOCOL_4
 
 TURN = 2.0
 """Seconds for which a free lock is kept for the first caller, and then for each further group.
@@ -528,7 +527,7 @@ class Lock:
         if present_owner == owner:
             self._table.write(name, owner, token, request.ttl)
             self._queues.set_free_at(name, self._table.expires_at(name))
-        elif PROTOCOL_2 in context.changes:
+        elif context.protocol_version >= 2:
             self._queues.add(name, slot, self._table.expires_at(name))
         self._serve_lease(name, context)
         return {
@@ -611,7 +610,7 @@ class Lock:
 
         Call this after each change of the lock or of its queue.
         """
-        if PROTOCOL_4 in context.changes:
+        if context.protocol_version >= 4:
             self.__drop_ended_leases(name, context)
         lease = self._queues.first_lease(name)
         if lease is None or (turn := self._queues.turn(name, lease)) is None:

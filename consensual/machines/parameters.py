@@ -10,7 +10,6 @@ from msgspec import Meta, Struct
 
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
-from consensual.raft.records import PROTOCOL_2
 from consensual.raft.records import first_number as first_number_of
 
 KEY_LIMIT = 1024
@@ -44,7 +43,7 @@ def decode(name: str, parameters: Any, record_type: type[Parameters]) -> Paramet
     try:
         return msgspec.convert(parameters, record_type)
     except msgspec.ValidationError as error:
-        raise InvalidParameters(f'{name} takes {_signature(record_type)}: {error}') from error
+        raise _refusal(name, record_type, error) from error
 
 
 def decode_text(
@@ -59,10 +58,16 @@ def decode_text(
     try:
         return decoder.decode(parameters)
     except msgspec.ValidationError as error:
-        raise InvalidParameters(f'{name} takes {_signature(decoder.type)}: {error}') from error
+        raise _refusal(name, decoder.type, error) from error
 
 
-def _signature(record_type: Any) -> str:
+def _refusal(name: str, record_type: type[Struct], error: Exception) -> InvalidParameters:
+    refusal = InvalidParameters(f'{name} takes {_signature(record_type)}: {error}')
+    refusal.built_in_signature = (name, *record_type.__struct_fields__)
+    return refusal
+
+
+def _signature(record_type: type[Struct]) -> str:
     """Return the names of the fields as in the documentation: {key, value, ttl?}."""
     fields = msgspec.structs.fields(record_type)
     names = [field.name if field.required else f'{field.name}?' for field in fields]
@@ -87,4 +92,6 @@ def first_number(context: Context) -> int:
 
     See `raft.core.epochs`. The offset is 0 until protocol version 2 is active.
     """
-    return first_number_of(context.term) if PROTOCOL_2 in context.changes else 0
+    if context.protocol_version < 2:
+        return 0
+    return first_number_of(context.term)

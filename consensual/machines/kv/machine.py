@@ -2,8 +2,7 @@
 
 Its commands are replicated. Its queries only read, on one node. See `store` for how the data is
 stored and expires, and for the terms "revision", "record" and "lease". Clients of etcd use the same
-data through `consensual.etcd`. `consensual 2` is how protocol version 2 is stored. It is in
-`Context.changes` once that version is active.
+data through `consensual.etcd`.
 """
 
 from asyncio import sleep
@@ -54,7 +53,6 @@ from consensual.machines.parameters import (
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import CommandHandler
 from consensual.raft.interfaces import Context, MachineHooks, Processor, unshared
-from consensual.raft.records import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4
 
 RANGE_DEFAULT, RANGE_LIMIT = 1000, 10_000
 """Number of items that `range` returns at most: by default, and as the maximum of `limit`."""
@@ -176,13 +174,6 @@ class _SetAlarm(Struct, forbid_unknown_fields=True):
 
 class _Hash(Struct, forbid_unknown_fields=True):
     revision: Annotated[int, Meta(ge=0)] = 0  # 0: the present one
-
-
-def _protocol_of(context: Context) -> int:
-    """Return the protocol version whose rules a transaction follows; see `Transaction.run`."""
-    if PROTOCOL_4 in context.changes:
-        return 4
-    return 3 if PROTOCOL_3 in context.changes else 2
 
 
 def _for_nodes(function: Processor, advice: str) -> CommandHandler:
@@ -360,8 +351,8 @@ class KeyValueStore:
     def _transaction(self, parameters: Any, *, context: Context) -> Any:
         request = decode_text('transaction', parameters, _transaction_decoder)
         self._store.start_command(context)
-        limit = RESULT_LIMIT if PROTOCOL_2 in context.changes else OLD_RESULT_LIMIT
-        return self._run(request, limit, protocol=_protocol_of(context))
+        limit = OLD_RESULT_LIMIT if context.protocol_version < 2 else RESULT_LIMIT
+        return self._run(request, limit, protocol=context.protocol_version)
 
     def _base64_put(self, parameters: Any, *, context: Context) -> int:
         """Do the same as a `base64_transaction` with one plain put. Return only the revision."""
@@ -379,7 +370,7 @@ class KeyValueStore:
                 f'base64_transaction takes all keys and values as base64: {error}'
             ) from error
         self._store.start_command(context)
-        return self._run(request, RESULT_LIMIT, protocol=_protocol_of(context))
+        return self._run(request, RESULT_LIMIT, protocol=context.protocol_version)
 
     def _grant(self, parameters: Any, *, context: Context) -> Any:
         request = decode('grant', parameters, _Grant)
@@ -416,9 +407,10 @@ class KeyValueStore:
         self._check_alarms()
         if revision > store.revision:
             return {'error': FUTURE}
-        # A client cannot know what the store has dropped by itself, so that is no error.
-        is_protocol_3 = PROTOCOL_3 in context.changes
-        latest = store.requested_compaction if is_protocol_3 else store.compacted_revision
+        if context.protocol_version < 3:
+            latest = store.compacted_revision
+        else:  # a client cannot know what the store has dropped by itself, so that is no error
+            latest = store.requested_compaction
         if latest and revision <= latest:
             return {'error': COMPACTED}
         self._watches.wake()

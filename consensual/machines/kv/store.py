@@ -37,7 +37,7 @@ from consensual.machines.lock import is_table_snapshot
 from consensual.machines.parameters import first_number
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
-from consensual.raft.records import PROTOCOL_2, PROTOCOL_3, TERMS
+from consensual.raft.records import TERMS
 from consensual.raft.sorted_keys import SortedKeys
 
 FORMAT = 2
@@ -157,9 +157,8 @@ class Store:
     def start_command(self, context: Context, *, counts_revisions: bool = True) -> None:
         """Start a command: set the time, then delete expired keys, and the keys of expired leases.
 
-        Once protocol version 2 is active ('consensual 2' in `Context.changes`), one command deletes
-        only some expired keys, the earliest first. The other expired keys stay visible until a
-        later command deletes them; but see `expire_key`.
+        One command deletes only some expired keys, the earliest first. The others stay visible
+        until a later command deletes them; but see `expire_key`.
 
         counts_revisions: False for `put`, `delete` and `cas`; see the docstring of the class.
         """
@@ -171,13 +170,13 @@ class Store:
         if (key_end is not None and key_end <= time) or (
             lease_end is not None and lease_end + self.downtime <= time
         ):
-            if PROTOCOL_2 in context.changes:
-                self._delete_some_expired()
-            else:
+            if context.protocol_version < 2:
                 self._delete_all_expired()
+            else:
+                self._delete_some_expired()
         self._is_changed = False
         # Trim now, and not while a command runs, as it may read the history.
-        if PROTOCOL_3 not in context.changes:
+        if context.protocol_version < 3:
             self._history.trim_as_protocol_2()
         elif self._history.needs_trim(time):
             room = None if self.quota is None else self.quota.limit - self.size
@@ -190,7 +189,7 @@ class Store:
 
         Protocol version 1 leaves no expired key. In version 2, commands find those that are left.
         """
-        if PROTOCOL_3 in context.changes and self._key_ends.is_expired(key, self.time):
+        if self._key_ends.is_expired(key, self.time) and context.protocol_version >= 3:
             self.delete(key)
             self._is_changed = False  # each expiry has a revision of its own
 
@@ -350,10 +349,10 @@ class Store:
     def compact(self, revision: int, context: Context) -> None:
         """Drop the changes before that revision from the history, if it still has them."""
         self._history.compact(max(revision, self.compacted_revision))
-        if PROTOCOL_3 in context.changes:
-            self.requested_compaction = revision
-        else:
+        if context.protocol_version < 3:
             self._history.free()
+            return
+        self.requested_compaction = revision
 
     def changes_after(
         self, revision: int, low: str = '', high: str | None = None, limit: float = inf

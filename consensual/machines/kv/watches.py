@@ -4,10 +4,11 @@ A watcher requests the changes after a revision (see `store`), then those after 
 So it can go on at another node after a failure. `watch` is the client, `Watches` the server.
 """
 
-from asyncio import Future, get_running_loop, sleep
+from asyncio import Future, get_running_loop
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Iterator
+from functools import partial
 from math import inf
 from typing import Any, Generic, TypeVar
 
@@ -15,7 +16,8 @@ from msgspec import Struct
 
 from consensual.machines.kv.history import Change
 from consensual.machines.kv.store import Store
-from consensual.raft.errors import ClusterError, HistoryCompacted, OutcomeUnknown, Overloaded
+from consensual.raft.calls.retries import retry_temporary
+from consensual.raft.errors import HistoryCompacted, Overloaded
 
 Watcher = TypeVar('Watcher', bound=Hashable)
 
@@ -171,11 +173,8 @@ async def watch(
     revision = last.version - 1 if last is not None else since
     while True:
         parameters = {'prefix': prefix, 'since': revision, 'wait': POLL_TIME}
-        try:
-            result = await query('changes', parameters, timeout=2 * POLL_TIME)
-        except (ClusterError, OutcomeUnknown):
-            await sleep(RETRY_DELAY)
-            continue
+        poll = partial(query, 'changes', parameters, timeout=2 * POLL_TIME)
+        result = await retry_temporary(poll, delay=RETRY_DELAY)
         if 'error' in result:
             raise HistoryCompacted(
                 f'the changes after revision {revision} are not available any more: read the keys '

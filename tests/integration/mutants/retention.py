@@ -18,8 +18,8 @@ RETAINED = (
         'expired_keys_stay_in_old_logs',
         Edit(
             STORE,
-            'if PROTOCOL_2 in context.changes:\n                self._delete_some',
-            'if True:\n                self._delete_some',
+            'if context.protocol_version < 2:\n                self._delete_all',
+            'if False:\n                self._delete_all',
         ),
         'a log of an earlier release leads to the same state',
         0,
