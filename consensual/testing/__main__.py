@@ -10,10 +10,13 @@ from functools import partial
 from pathlib import Path
 
 from consensual.testing.deployment.soak import run_deployment
-from consensual.testing.soak import Report, draw_plan, run_plan
+from consensual.testing.soak import Report, draw_plan, run_plan, with_lasting_faults
 
 PROGRESS_INTERVAL = 5.0
 """Seconds of real time between two progress messages."""
+
+LASTING_EVERY = 4
+"""Without `--lasting`, one of so many seeds has lasting faults."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -57,12 +60,24 @@ def main(arguments: Sequence[str] | None = None) -> int:
     scenario = soak.add_mutually_exclusive_group()
     scenario.add_argument(
         '--replicas',
-        action='store_true',
+        action='store_const',
+        dest='scenario',
+        const='replicas',
         help='add replicas that join, fail, lose their disks, and are promoted and demoted',
     )
     scenario.add_argument(
+        '--lasting',
+        action='store_const',
+        dest='scenario',
+        const='lasting',
+        help=f'like --replicas, but every seed, not one of {LASTING_EVERY}, streams its snapshots '
+        'through SQLite, and must make progress while a minority stays dead or cut off',
+    )
+    scenario.add_argument(
         '--clients',
-        action='store_true',
+        action='store_const',
+        dest='scenario',
+        const='clients',
         help='simulate a deployment instead: real clients, collections, locks and jobs, whose '
         'callers retry, are cancelled and fail (needs the extra "http")',
     )
@@ -74,8 +89,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         options.seeds,
         options.seconds,
         options.traces,
-        has_clients=options.clients,
-        has_replicas=options.replicas,
+        options.scenario,
     )
 
 
@@ -94,10 +108,12 @@ def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
 
 
 def _run_cluster(
-    seed: int, seconds: float, trace: Path | None = None, *, has_replicas: bool
+    seed: int, seconds: float, trace: Path | None = None, *, scenario: str | None
 ) -> Report:
     """Simulate the plan of a seed. Save its trace if a path is given."""
-    plan = draw_plan(seed, seconds, has_replicas=has_replicas)
+    plan = draw_plan(seed, seconds, has_replicas=scenario in ('replicas', 'lasting'))
+    if scenario == 'lasting' or (seed + 1) % LASTING_EVERY == 0:
+        plan = with_lasting_faults(plan)
     if trace is None:
         return run_plan(plan)
     simulation = plan.simulate(is_traced=True)
@@ -107,18 +123,13 @@ def _run_cluster(
 
 
 def _run_soak(
-    first: int,
-    count: int,
-    seconds: float,
-    trace_directory: Path,
-    *,
-    has_clients: bool,
-    has_replicas: bool,
+    first: int, count: int, seconds: float, trace_directory: Path, scenario: str | None
 ) -> int:
     """Run `count` simulations from the seed `first` on, print the results, return the status."""
-    run = run_deployment if has_clients else partial(_run_cluster, has_replicas=has_replicas)
-    options = f'--seconds {seconds:.10g}' + (' --clients' if has_clients else '')
-    options += ' --replicas' if has_replicas else ''
+    run = run_deployment if scenario == 'clients' else partial(_run_cluster, scenario=scenario)
+    options = f'--seconds {seconds:.10g}'
+    if scenario is not None:
+        options += f' --{scenario}'
     total, start = Report(), time.perf_counter()
     last_progress, seed = start, first
     try:

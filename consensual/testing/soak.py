@@ -6,11 +6,13 @@ determined by its seed and its duration. See `__main__` for the command line.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from functools import partial
 from random import Random
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from consensual.testing.faults.replica_faults import draw_replica_faults
 from consensual.testing.faults.schedules import (
@@ -21,10 +23,12 @@ from consensual.testing.faults.schedules import (
 )
 from consensual.testing.invariants.checker import InvariantViolation
 from consensual.testing.invariants.liveness import settle
+from consensual.testing.lasting_faults import LastingFaults, draw_lasting_faults
 from consensual.testing.linearizability.check import Undecided, Violation, check
 from consensual.testing.models import KeyValue
 from consensual.testing.simulation.clients import ClientRequest, Clients
 from consensual.testing.simulation.simulation import Simulation
+from consensual.testing.simulation.streaming_disk import streaming_disks
 from consensual.testing.stress import Stress, Tickets, draw_stress
 
 KEYS = ('a', 'b', 'c')
@@ -192,6 +196,7 @@ class Report(Struct):
     taken, installed: snapshots that nodes took, and that followers received and installed.
     undecided: histories whose check was not finished after `SEARCH_STEPS`.
     broken: the violations of invariants.
+    outlasted: runs in which a majority has served during `LastingFaults`.
     """
 
     seeds: int = 0
@@ -207,6 +212,7 @@ class Report(Struct):
     installed: int = 0
     undecided: int = 0
     broken: list[InvariantViolation] = []  # msgspec copies the default for each report
+    outlasted: int = 0
 
     def add(self, other: 'Report') -> None:
         """Add the results of another run."""
@@ -219,7 +225,8 @@ class Report(Struct):
             f'node-seconds, {self.steps} steps, {self.messages} messages, {self.faults} faults, '
             f'{self.changes} membership changes, {self.taken} snapshots taken, '
             f'{self.installed} installed, {self.acknowledged} commands acknowledged, '
-            f'{self.read} reads, {self.undecided} histories undecided'
+            f'{self.read} reads, {self.undecided} histories undecided, '
+            f'{self.outlasted} lasting faults survived'
         )
 
 
@@ -234,6 +241,7 @@ class Plan(Struct, frozen=True):
     schedule: the faults.
     stress: tiny limits, late messages and more clients; None for a run without them.
     replicas: nodes that join as replicas while the faults begin.
+    lasting: the phase after the random faults; None for a run without it, and without streaming.
     """
 
     seed: int
@@ -248,6 +256,7 @@ class Plan(Struct, frozen=True):
     schedule: Schedule
     stress: Stress | None = None
     replicas: tuple[str, ...] = ()
+    lasting: LastingFaults | None = None
 
     def simulate(self, *, is_traced: bool = False) -> Simulation:
         """Return a new simulation with these parameters, and without nodes."""
@@ -259,12 +268,14 @@ class Plan(Struct, frozen=True):
             is_traced=is_traced,
         )
         # Test also that a cluster acknowledges nothing after a majority has lost its data.
-        simulation.may_lose_majority = True
+        simulation.may_lose_majority = self.lasting is None
         if self.stress is not None:
             simulation.world.limits = self.stress.limits
         if self.replicas:  # so that replicas are removed, and come back, within a run
             leaving = {'replica_timeout': 2, 'leaves_at_stop': True}
             simulation.world.limits = {**simulation.world.limits, **leaving}
+        if self.lasting is not None:
+            simulation.world.limits = {**simulation.world.limits, **self.lasting.limits}
         return simulation
 
 
@@ -305,6 +316,20 @@ def draw_plan(
     )
 
 
+def with_lasting_faults(plan: Plan) -> Plan:
+    """Return a plan with the same random faults, then lasting ones, and with streamed snapshots."""
+    random = Random(f'lasting faults {plan.seed}')  # noqa: S311 - reproducible
+    lasting = draw_lasting_faults(random)
+    return replace(
+        plan,
+        lasting=lasting,
+        snapshot_every=random.choice((1, 2, 5)),
+        max_value_size=0,  # a large value would need thousands of chunks
+        # Tiny limits would bound the rate at which a replica catches up, in place of its link.
+        stress=None if lasting.has_distant_replica else plan.stress,
+    )
+
+
 def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
     """Simulate a plan, end all faults, check the cluster and the history. Return the results.
 
@@ -312,7 +337,10 @@ def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
     """
     if simulation is None:
         simulation = plan.simulate()
-    try:
+    with ExitStack() as stack:
+        if plan.lasting is not None:
+            stack.enter_context(streaming_disks(simulation.world, plan.lasting.chunk_size))
+        stack.callback(simulation.close)
         simulation.start_cluster(plan.names)
         for name in plan.replicas:
             simulation.add(name, peers=plan.names, voter=False)
@@ -325,6 +353,9 @@ def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
         if plan.stress is not None:
             plan.stress.schedule(simulation, plan.seconds)
         simulation.run(plan.seconds)
+        has_outlasted = False
+        if plan.lasting is not None:
+            has_outlasted = plan.lasting.check_progress(simulation, clients)
         clients.stop()
         settle(simulation)
         result = check(simulation.history, KeyValue(), max_steps=SEARCH_STEPS)
@@ -333,9 +364,8 @@ def run_plan(plan: Plan, *, simulation: Simulation | None = None) -> Report:
         report = report_of(simulation, simulation.now - started, len(plan.schedule))
         report.acknowledged, report.read = clients.acknowledged, clients.read
         report.undecided = int(isinstance(result, Undecided))
+        report.outlasted = int(has_outlasted)
         return report
-    finally:
-        simulation.close()
 
 
 def report_of(simulation: Simulation, seconds: float, faults: int) -> Report:

@@ -54,12 +54,17 @@ def settle(simulation: Simulation) -> None:
         checker.report('restored_is_what_was_taken', difference)
 
 
+def start_node(node: SimulatedNode) -> None:
+    """Start a node that has crashed or stopped."""
+    if not node.is_up or node.disk.has_failed:  # after a failed write, recover from the disk
+        node.restart()
+    elif not node.is_running:
+        node.start()
+
+
 def _start_all(simulation: Simulation) -> None:
     for node in simulation:
-        if not node.is_up or node.disk.has_failed:  # after a failed write, recover from the disk
-            node.restart()
-        elif not node.is_running:
-            node.start()
+        start_node(node)
     for client in [*simulation.world.clients.values()]:
         if not client.is_up:
             client.restart()

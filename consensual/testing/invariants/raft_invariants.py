@@ -33,6 +33,7 @@ from consensual.raft.sansio import (
 from consensual.testing.invariants import membership_invariants, snapshot_invariants
 from consensual.testing.invariants.records import ClusterHistory, Turn
 from consensual.testing.simulation.disk import Disk
+from consensual.testing.traces.whole_snapshots import whole_snapshot
 
 Invariant = Callable[[Turn], str | None]
 
@@ -357,7 +358,7 @@ def recovered_is_what_was_stored(state: State, disk: Disk) -> str | None:
     if state.hard_state != disk.hard_state:
         return f'recovered {state.hard_state}, but {disk.hard_state} was stored'
     log, contents = state.log, disk.contents
-    if state.snapshot != contents.snapshot:
+    if whole_snapshot(state.snapshot) != contents.snapshot:
         return f'recovered {state.snapshot}, but {contents.snapshot} was stored'
     # If the snapshot covers the first stored entry, the log may start after that entry, and keep
     # only its term (see `Log`). So one entry may be missing in the log.

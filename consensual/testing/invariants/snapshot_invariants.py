@@ -12,6 +12,7 @@ from zlib import crc32
 from consensual.raft import Snapshot
 from consensual.testing.invariants.fingerprint import fingerprint, visible_state
 from consensual.testing.invariants.records import ClusterHistory, Turn
+from consensual.testing.traces.whole_snapshots import whole_data
 
 
 def snapshot_is_of_what_was_applied(turn: Turn) -> str | None:
@@ -48,7 +49,7 @@ def snapshot_is_of_what_was_applied(turn: Turn) -> str | None:
 
 def _check_data(snapshot: Snapshot, history: ClusterHistory, *, has_versions: bool) -> str | None:
     """Check the state machine's state and the client sessions in a snapshot."""
-    index, checksum = snapshot.index, crc32(snapshot.data)
+    index, checksum = snapshot.index, crc32(whole_data(snapshot.data))
     if snapshot.checksum != checksum:
         return (
             f'has a snapshot up to index {index} with checksum {snapshot.checksum}, not {checksum}'
@@ -56,7 +57,7 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory, *, has_versions: bo
     if history.snapshots.get(index, (None, None))[0] == checksum:
         return None  # the same data was already checked on another node
     try:
-        data = json.loads(snapshot.data)
+        data = json.loads(whole_data(snapshot.data))
         if has_versions:
             _drop_error_texts(data['sessions'])
         state, sessions = fingerprint(visible_state(data['state'])), fingerprint(data['sessions'])

@@ -128,6 +128,9 @@ class Disk:
 
     def edit(self, write: Write) -> None:
         """Change the contents while no process uses the disk."""
+        self._store(write)
+
+    def _store(self, write: Write) -> None:
         self.contents.apply(write)
 
     # used by processes
@@ -214,7 +217,7 @@ class Disk:
         old = self.incarnation
         if old and new != old:
             self.on_replaced(old, self.contents.copy())
-        self.contents.apply(write)
+        self._store(write)
         if old and new != old and write.hard_state and write.hard_state.awaits_readmission:
             # The log is kept, and this write has the last entries that the old incarnation took.
             self.on_replaced(old, self.contents.copy())

@@ -33,6 +33,7 @@ class Environment:
     first_schema: the schema of that object.
     make_disk: creates the disk of a new node, with the parameters of `Disk`. Replace it to test
         other disks.
+    streams_snapshots: whether those disks may stream snapshots; see `streaming_disks`.
     limits: replace those in the `Settings` of each node, by field name. Set them before the first
         node starts.
     """
@@ -67,6 +68,7 @@ class Environment:
         self.initial_state: dict[str, Any] | None = None
         self.first_schema = ''
         self.make_disk: Callable[..., Disk] = Disk
+        self.streams_snapshots = False
         self.limits: Mapping[str, int] = {}
 
     def __repr__(self) -> str:

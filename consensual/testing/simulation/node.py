@@ -28,6 +28,7 @@ from consensual.testing.simulation.process import Process, description_of
 from consensual.testing.simulation.simulated_cluster import ObservedBackend, SimulatedCluster
 from consensual.testing.simulation.simulated_object import SimulatedObject, is_replicated_object
 from consensual.testing.traces.recorder import RecorderPair
+from consensual.testing.traces.whole_snapshots import WholeSnapshots
 
 if TYPE_CHECKING:  # `SimulatedNode` without a parameter means `SimulatedNode[Any]`
     from typing_extensions import TypeVar as TypeVarWithDefault
@@ -482,4 +483,5 @@ class SimulatedNode(Generic[Made]):
         traced = world.trace.recorder(self.name) if world.trace is not None else None
         if not world.is_watched:
             return traced
-        return RecorderPair(traced, checker) if traced is not None else checker
+        recorder: Recorder = checker if traced is None else RecorderPair(traced, checker)
+        return WholeSnapshots(recorder) if world.streams_snapshots else recorder
