@@ -22,6 +22,7 @@ from tests.integration.mutants.members import MEMBERS
 from tests.integration.mutants.outcomes import OUTCOMES
 from tests.integration.mutants.overload import OVERLOAD
 from tests.integration.mutants.programs import IN_USE
+from tests.integration.mutants.progress import PROGRESS
 from tests.integration.mutants.replays import REPLAYS
 from tests.integration.mutants.replicas import REPLICAS
 from tests.integration.mutants.retention import RETAINED
@@ -41,6 +42,7 @@ MUTANTS = (
     *WAITING,
     *CALLERS,
     *REPLICAS,
+    *PROGRESS,
 )
 TESTED = (
     *TAKING,

@@ -54,6 +54,7 @@ class Mutant(Struct, frozen=True):
         the soak test, and only a violation of this invariant kills the mutant.
     has_clients: the scenario for `breaks` is the soak test with `--clients`.
     has_replicas: it is the soak test with `--replicas`.
+    soak: it is the soak test with this option, such as 'lasting'.
     """
 
     name: str
@@ -66,10 +67,13 @@ class Mutant(Struct, frozen=True):
     breaks: str = ''
     has_clients: bool = False
     has_replicas: bool = False
+    soak: str = ''
 
     @property
     def scenario(self) -> str:
-        """What the simulator runs: 'plain', 'stress', 'workshop', 'clients' or 'replicas'."""
+        """What the simulator runs: 'plain', 'stress', 'workshop', or an option of the soak test."""
+        if self.soak:
+            return self.soak
         if self.has_replicas:
             return 'replicas'
         if self.has_clients:

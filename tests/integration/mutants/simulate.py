@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from consensual.testing import InvariantViolation, Simulation
 from consensual.testing.deployment.soak import run_deployment
-from consensual.testing.soak import draw_plan, run_plan
+from consensual.testing.soak import draw_plan, run_plan, with_lasting_faults
 from tests.unit.simulation import workshop
 
 MOST_STEPS = 500_000
@@ -50,6 +50,11 @@ def find_invariant(
     return {}
 
 
+def play_lasting(seed: int) -> list[InvariantViolation]:
+    """The random faults are short here, because the phase after them is the subject."""
+    return run_plan(with_lasting_faults(draw_plan(seed, 4.0, has_replicas=True))).broken
+
+
 def check_steps(simulation: Simulation) -> None:
     if (steps := simulation.timeline.steps) > MOST_STEPS:
         raise Storm(f'{steps} steps in {simulation.now:.0f} s')
@@ -69,6 +74,8 @@ if __name__ == '__main__':
             [*map(int, seeds)],
             invariant,
         )
+    elif scenario == 'lasting':
+        found = find_invariant(play_lasting, [*map(int, seeds)], invariant)
     elif scenario == 'clients':
         found = find_invariant(
             lambda seed: run_deployment(seed, float(seconds)).broken, [*map(int, seeds)], invariant
