@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Context, Snapshot
 from consensual.raft.errors import ConsensualError, LeaseLost, NodeStopped, ProcessorFailed
 from consensual.raft.interfaces import EXPIRE
@@ -188,8 +189,8 @@ class InvariantChecker:
 
         reason: the end of the violation's text: why, or by which call, the command was rejected.
         """
-        # A leader submits the command `EXPIRE` by itself, so its submissions are not counted.
-        if key[0] == EXPIRE:
+        # A leader submits these commands by itself, so their submissions are not counted.
+        if key[0] in (EXPIRE, SET_QUOTA):
             return
         past = self.world_history
         keys = past.spellings_of(key)

@@ -38,7 +38,7 @@ class Environment:
         node starts.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - settings by name
         self,
         seed: int,
         *,
@@ -49,6 +49,7 @@ class Environment:
         timeout: float,
         is_watched: bool,
         is_traced: bool,
+        quota: float | None = None,
     ) -> None:
         self.seed = seed
         self.heartbeat = heartbeat
@@ -56,6 +57,7 @@ class Environment:
         self.snapshot_every = snapshot_every
         self.write_time = write_time
         self.timeout = timeout
+        self.quota = quota
         self.is_watched = is_watched
         self.timeline = VirtualClock()
         self.network = Network(self.timeline, seed)

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from consensual.raft import Node
+from consensual.raft.duties import Duties
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.linearizability.history import Returned, outcome_of
 from consensual.testing.simulation.call import Call
@@ -34,6 +35,7 @@ class Life:
     # An ordered set: the calls that have not ended yet, in the order in which they started.
     calls: dict[Call[Any], None] = field(default_factory=dict)
     server: 'ClientServer | None' = None  # None until a client connects, because it needs aiohttp
+    duties: Duties | None = None
 
     @property
     def made(self) -> Any:

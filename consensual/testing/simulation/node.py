@@ -6,13 +6,16 @@ The name and the disk outlive a crash. Each start is a new run of the node, call
 
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from yarl import URL
 
+from consensual.objects.quota_keeper import make_quota_keeper
 from consensual.raft import Node, NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.calls.waiting import CONDITIONAL
+from consensual.raft.duties import Duties
 from consensual.raft.errors import ProgramOutdated
 from consensual.raft.sansio import Recorder, State
 from consensual.testing.invariants.checker import NodeChecker
@@ -304,6 +307,9 @@ class SimulatedNode(Generic[Made]):
             has_versions = self._world.checker.world_history.has_versions
             if self.is_running and self._backend is not None and has_versions:
                 self._backend.preparation.begin()  # as `Cluster.start` does
+            if self.is_running and life.duties is not None:
+                life.duties.cancel()  # those of an earlier start
+                life.duties.start()
 
         call = self.life.call_node('start', self.node.start())
         call.on_end(update)
@@ -312,6 +318,8 @@ class SimulatedNode(Generic[Made]):
     def stop(self) -> Call[None]:
         """Stop the node, without a crash. A leader first hands over its leadership."""
         self.is_running = False
+        if self.life.duties is not None:
+            self.life.duties.cancel()
         return self.life.call_node('stop', self.node.stop())
 
     def spawn(self, what: str, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
@@ -471,6 +479,7 @@ class SimulatedNode(Generic[Made]):
         if isinstance(node, ObservedNode):
             node.report_to(world.checker, checker, machine)
         life = self._life = Life(world, node, process, machine, checker)
+        life.duties = _make_duties(node, made, world.quota)
         self._backend = self._cluster = None
         if isinstance(made, SimulatedObject):
             self._backend = ObservedBackend(life, made)
@@ -485,3 +494,13 @@ class SimulatedNode(Generic[Made]):
             return traced
         recorder: Recorder = checker if traced is None else RecorderPair(traced, checker)
         return WholeSnapshots(recorder) if world.streams_snapshots else recorder
+
+
+def _make_duties(node: Node, machine: object, quota: float | None) -> Duties | None:
+    """Return a node's duties; None without a quota, where they would only change a seed's run."""
+    if quota is None:
+        return None
+    if not isinstance(machine, SimulatedObject):
+        raise TypeError(f'{machine!r} is no replicated object, so it has no quota: omit quota=')
+    keeper = make_quota_keeper(node, machine.quota, quota)
+    return Duties(node, verify_every=inf, quota_keeper=keeper)  # the checker compares the states

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Generic, Self
 
 from consensual._compat import with_old_names
+from consensual.objects.quota_keeper import check_quota_setting
 from consensual.testing import hash_order
 from consensual.testing.invariants.checker import InvariantViolation
 from consensual.testing.invariants.records import Applied
@@ -77,6 +78,8 @@ class Simulation(Generic[Made]):
     write_time: the longest time that a disk write takes, in seconds; 0 for immediate writes.
     timeout: seconds of virtual time to wait for a `command` or `query` method; see `Cluster`. If
         faults last longer than this, more calls end with `OutcomeUnknown`.
+    quota: bytes that the queues of a replicated object may hold; see `Cluster`. By default there is
+        no quota, because simulated nodes have no memory limit.
     is_watched: False turns the invariant checks off, for speed.
     is_traced: False turns the recording of a trace off. A trace has the inputs and outputs of all
         nodes, and can be replayed.
@@ -106,9 +109,11 @@ class Simulation(Generic[Made]):
         snapshot_every: int = 10_000,
         write_time: float = 0.0,
         timeout: float = 5.0,
+        quota: float | None = None,
         is_watched: bool = True,
         is_traced: bool = True,
     ) -> None:
+        check_quota_setting(quota)
         self._make_machine = make_machine
         self._world = Environment(
             seed,
@@ -117,6 +122,7 @@ class Simulation(Generic[Made]):
             snapshot_every=snapshot_every,
             write_time=write_time,
             timeout=timeout,
+            quota=quota,
             is_watched=is_watched,
             is_traced=is_traced,
         )
