@@ -180,39 +180,47 @@ def _respond(make: Callable[[], Any], request: Request) -> Report:
     another_host.differ(request.differences)
     machine = plain_machine(made, request.initial)
     state = request.state if request.state is not None else _read(machine)[0]
-    if not (request.restarts and isinstance(machine, SupportsSnapshot)):
-        types = map(type, _parts_of(machine) or [machine])
-        variables = HiddenState(types if request.explains else ())
-        if request.state is not None:
-            _restore(machine, request.state)
-        steps = asyncio.run(_apply_all(machine, request))
-        # Commands may have started threads, which change the state later.
-        threads = [each for each in threading.enumerate() if each is not threading.main_thread()]
-        for thread in threads:
-            thread.join(THREAD_TIME)
-        is_changed_later = bool(threads and steps) and _read(machine) != (
-            steps[-1].state,
-            steps[-1].problem,
-        )
-        return Report(
-            steps, state, variables.find_suspects(), variables.constants, is_changed_later
-        )
-    # Imitate restarts: each fork starts with the last snapshot, and applies `length` calls.
-    steps, length = [], max(1, ceil(len(request.calls) / MOST_RESTARTS))
-    for start in range(0, len(request.calls), length):
-        part = request._replace(calls=request.calls[start : start + length])
-        last = steps[-1].state if steps else state
+    if request.restarts and isinstance(machine, SupportsSnapshot):
+        return Report(_apply_with_restarts(machine, request, state), state)
+    parts = _parts_of(machine) or [machine]
+    variables = HiddenState(map(type, parts) if request.explains else ())
+    if request.state is not None:
+        _restore(machine, request.state)
+    steps = asyncio.run(_apply_all(machine, request))
+    is_changed_later = _is_changed_by_threads(machine, steps)
+    return Report(steps, state, variables.find_suspects(), variables.constants, is_changed_later)
 
-        def apply_chunk(part: Request = part, last: Any = last) -> list[Step]:
-            _restore(machine, last)
-            # Starting an event loop takes longer than a command. A replicated object needs no loop.
-            run = run_without_loop if isinstance(machine, MethodMachine) else asyncio.run
-            return run(_apply_all(machine, part))
 
-        steps += _in_fork(apply_chunk)
+def _is_changed_by_threads(machine: object, steps: list[Step]) -> bool:
+    """Wait for threads that commands have started; return whether they have changed the state."""
+    threads = [each for each in threading.enumerate() if each is not threading.main_thread()]
+    for thread in threads:
+        thread.join(THREAD_TIME)
+    if not threads or not steps:
+        return False
+    last = steps[-1]
+    return _read(machine) != (last.state, last.problem)
+
+
+def _apply_with_restarts(machine: SupportsSnapshot, request: Request, state: Any) -> list[Step]:
+    """Imitate restarts: each fork begins with the last snapshot, and applies some of the calls."""
+    calls_per_fork = max(1, ceil(len(request.calls) / MOST_RESTARTS))
+    steps: list[Step] = []
+    for start in range(0, len(request.calls), calls_per_fork):
+        part = request._replace(calls=request.calls[start : start + calls_per_fork])
+        steps += _in_fork(partial(_restore_and_apply, machine, part, state))
         if steps[-1].problem:
             break
-    return Report(steps, state)
+        state = steps[-1].state
+    return steps
+
+
+def _restore_and_apply(machine: SupportsSnapshot, request: Request, state: Any) -> list[Step]:
+    _restore(machine, state)
+    # Starting an event loop takes longer than a command. A replicated object needs no loop.
+    if isinstance(machine, MethodMachine):
+        return run_without_loop(_apply_all(machine, request))
+    return asyncio.run(_apply_all(machine, request))
 
 
 def run_without_loop(coroutine: Coroutine[Any, Any, Result]) -> Result:

@@ -15,6 +15,7 @@ from consensual.raft import Write
 from consensual.raft.records import Incarnation
 from consensual.raft.sansio import Leader
 from consensual.testing.faults.fault import Fault, call_later, find_running
+from consensual.testing.simulation.network import Link
 from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 
@@ -195,62 +196,107 @@ class LoseEntries(Fault, frozen=True):
 
     def _restart_without_entries(self, simulation: Simulation, node: SimulatedNode) -> None:
         if node.is_up:  # another fault has restarted it
-            return None
-        leader, disk = simulation.leader, node.disk
-        contents = disk.contents.copy()
-        # The last entry to keep. Lose only entries that no snapshot covers, and keep at least one.
-        kept = max(contents.last_index - self.count, contents.first_index, disk.snapshot_index)
-        # The last entry on the disk for which the leader has the node's acknowledgement.
-        counted = min(contents.last_index, _match_index(leader, disk.incarnation))
-        # Lose nothing if no leader would notice it, or if the cluster could not continue.
-        if leader is None or counted <= kept or not keeps_majority(simulation, {node.name: ''}):
-            return node.restart()
-        counted_term = contents.entries[counted - contents.first_index].term
-        incarnation, term = disk.incarnation, leader.status.term
-        others = [name for name in simulation.names if name not in (node.name, leader.name)]
-        links = [link for name in others for link in ((name, node.name), (node.name, name))]
-        simulation.network.cut(links)
-        # Messages in flight could bring the lost entries again, before the node detects the loss.
-        simulation.network.lose_in_flight((leader.name, node.name))
-        checker = simulation.world.checker
-        checker.world_history.record_lost_disk(incarnation, contents)
-        checker.world_history.truncated.add(incarnation)
-        disk.edit(Write(number=0, first_index=kept + 1))  # truncates the log
-        node.restart()
-
-        def wait_for_detection() -> None:
-            is_same_leader = (
-                leader.is_running and leader.status.role == 'leader' and leader.status.term == term
-            )
-            is_cut_off = all(map(simulation.network.is_cut, links))  # `Simulation.heal` ends this
-            if disk.incarnation == incarnation:  # the node has not detected the loss
-                if disk.holds(counted, counted_term):
-                    checker.report(
-                        'lost_entries_are_detected',
-                        f'{node.name} lost entry {counted}, which it had acknowledged to '
-                        f'{leader.name}, and received it again as if it had never had it',
-                    )
-                elif node.is_up and is_cut_off and is_same_leader:
-                    return call_later(simulation, POLL_INTERVAL, wait_for_detection)
-                else:
-                    put_back()
-            if is_cut_off:
-                simulation.network.mend(links)
-            return None
-
-        def put_back() -> None:
-            # The loss may now stay undetected: a new leader does not know of the acknowledgements.
-            # With this node's vote, a candidate that lacks committed entries could even win.
-            node.crash()
-            # The crash may complete a write, with which the node starts a new incarnation.
-            if disk.incarnation == incarnation:
-                lost = contents.entries[kept + 1 - contents.first_index :]
-                disk.edit(Write(number=0, first_index=kept + 1, entries=lost))
-                checker.world_history.lost[incarnation].remove(contents)
-                checker.world_history.truncated.discard(incarnation)
+            return
+        leader = simulation.leader
+        disk = node.disk
+        last_index = disk.contents.last_index
+        # Lose only entries that no snapshot covers, and keep at least one.
+        kept = max(last_index - self.count, disk.contents.first_index, disk.snapshot_index)
+        acknowledged = min(last_index, _match_index(leader, disk.incarnation))
+        is_noticeable = acknowledged > kept
+        if leader is not None and is_noticeable and keeps_majority(simulation, {node.name: ''}):
+            _EntryLoss(simulation, node, leader, kept, acknowledged).begin()
+        else:
             node.restart()
 
-        return wait_for_detection()
+
+class _EntryLoss:
+    """One `LoseEntries`, until the node has detected the loss or its entries are put back.
+
+    kept: the last entry that stays.
+    acknowledged: the last entry on the disk for which the leader has the node's acknowledgement.
+    """
+
+    def __init__(
+        self,
+        simulation: Simulation,
+        node: SimulatedNode,
+        leader: SimulatedNode,
+        kept: int,
+        acknowledged: int,
+    ) -> None:
+        self._simulation = simulation
+        self._checker = simulation.world.checker
+        self._node = node
+        self._leader = leader
+        self._term = leader.status.term
+        self._kept = kept
+        self._acknowledged = acknowledged
+        self._disk = node.disk
+        self._incarnation = node.disk.incarnation
+        self._before = node.disk.contents.copy()
+        self._other_links: list[Link] = []
+        for name in simulation.names:
+            if name not in (node.name, leader.name):
+                self._other_links += [(name, node.name), (node.name, name)]
+
+    def begin(self) -> None:
+        """Truncate the log, and restart the node, connected to the leader alone."""
+        network = self._simulation.network
+        network.cut(self._other_links)
+        # Messages in flight could bring the lost entries again, before the node detects the loss.
+        network.lose_in_flight((self._leader.name, self._node.name))
+        self._checker.world_history.record_lost_disk(self._incarnation, self._before)
+        self._checker.world_history.truncated.add(self._incarnation)
+        self._disk.edit(Write(number=0, first_index=self._kept + 1))
+        self._node.restart()
+        self._wait_for_detection()
+
+    def _wait_for_detection(self) -> None:
+        network = self._simulation.network
+        is_cut_off = all(map(network.is_cut, self._other_links))  # `Simulation.heal` ends this
+        if not self._is_detected():
+            if self._has_entries_again():
+                self._checker.report(
+                    'lost_entries_are_detected',
+                    f'{self._node.name} lost entry {self._acknowledged}, which it had acknowledged '
+                    f'to {self._leader.name}, and received it again as if it had never had it',
+                )
+            elif self._node.is_up and is_cut_off and self._has_same_leader():
+                call_later(self._simulation, POLL_INTERVAL, self._wait_for_detection)
+                return
+            else:
+                self._put_back()
+        if is_cut_off:
+            network.mend(self._other_links)
+
+    def _is_detected(self) -> bool:
+        return self._disk.incarnation != self._incarnation
+
+    def _has_entries_again(self) -> bool:
+        entry = self._before.entries[self._acknowledged - self._before.first_index]
+        return self._disk.holds(self._acknowledged, entry.term)
+
+    def _has_same_leader(self) -> bool:
+        if not self._leader.is_running:
+            return False
+        status = self._leader.status
+        return status.role == 'leader' and status.term == self._term
+
+    def _put_back(self) -> None:
+        """Undo a loss that may stay undetected: a new leader does not know the acknowledgements.
+
+        With this node's vote, a candidate that lacks committed entries could even win.
+        """
+        self._node.crash()
+        # The crash may complete a write, with which the node starts a new incarnation.
+        if not self._is_detected():
+            first_lost = self._kept + 1
+            lost = self._before.entries[first_lost - self._before.first_index :]
+            self._disk.edit(Write(number=0, first_index=first_lost, entries=lost))
+            self._checker.world_history.lost[self._incarnation].remove(self._before)
+            self._checker.world_history.truncated.discard(self._incarnation)
+        self._node.restart()
 
 
 def _match_index(leader: SimulatedNode | None, incarnation: str) -> int:

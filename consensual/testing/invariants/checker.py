@@ -412,15 +412,27 @@ class NodeChecker:
             return  # a reset has erased the entry
         if index > core.log.base_index:
             payload = core.log.entry_at(index).payload
-        else:  # while the entry waited to be applied, a snapshot has replaced it in the log
-            payload = history.committed[index][0].payload if index in history.committed else NoOp()
-        command = command_at(payload, position)
-        if command is None or not is_run_by_built_in(command, action):
-            self._step, text = None, '' if command is None else command.parameters
+        elif index in history.committed:  # a snapshot has replaced the entry while it waited
+            entry, _ = history.committed[index]
+            payload = entry.payload
         else:
-            is_further = self._step is not None and context.index == self.last_applied
-            self._step, text = (self._step or 0) + 1 if is_further else 0, ''
-        self._applying = context, (action, text)
+            payload = NoOp()
+        command = command_at(payload, position)
+        parameters = ''
+        if command is None:
+            self._step = None
+        elif is_run_by_built_in(command, action):
+            self._step = self._next_step(context.index)
+        else:
+            self._step = None
+            parameters = command.parameters
+        self._applying = context, (action, parameters)
+
+    def _next_step(self, index: int) -> int:
+        """Number the handlers that one built-in command runs, such as due timers, from 0 on."""
+        if self._step is None or index != self.last_applied:
+            return 0
+        return self._step + 1
 
     def end_to_apply(
         self, outcome: object, state: object, inputs: object = '', *, has_raised: bool = False
