@@ -17,7 +17,13 @@ from typing import Literal, get_args
 from msgspec import Struct
 
 from consensual.testing.faults.disk_faults import keeps_majority
-from consensual.testing.invariants.liveness import REST_TIMEOUT, start_node, state_of
+from consensual.testing.invariants.liveness import (
+    REST_TIMEOUT,
+    can_join_as_replica,
+    log_position,
+    start_node,
+    state_of,
+)
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.clients import Clients
 from consensual.testing.simulation.network import Exchange, Link, LinkConditions
@@ -157,11 +163,12 @@ class _Outage:
         leader = self.leader
         if leader is None:
             return 'there is no leader'
-        members = {member.id for member in state_of(leader).configuration.members}
-        waiting = []
-        for node in self.healthy:
-            if node.name not in members:
-                continue
+        state = state_of(leader)
+        names = {member.id for member in state.configuration.members}
+        healthy = self.healthy
+        members = [node for node in healthy if node.name in names]
+        waiting = [it.name for it in healthy if can_join_as_replica(it, state.cluster_id, members)]
+        for node in members:
             probe = self._probes.get(node.name)
             if probe is None or probe.error is not None:
                 probe = self._probes[node.name] = node.call(_write_and_read(node))
@@ -173,9 +180,25 @@ class _Outage:
         """Report a lack of progress, unless it is one of the exceptions."""
         if not self._has_majority_without():
             return  # a membership change that was in progress has made a failed node necessary
+        if self.leader is None and _has_interrupted_promotion(self.healthy):
+            return
         self._simulation.world.checker.report(
             invariant, f'{text}, with the lasting faults {self.failures}: {self.healthy}'
         )
+
+
+def _has_interrupted_promotion(nodes: list[SimulatedNode]) -> bool:
+    """Return whether no node with the best log may campaign, while another counts on its vote."""
+    best = max(map(log_position, nodes), default=None)
+    most_complete = [state_of(node) for node in nodes if log_position(node) == best]
+    if any(state.can_campaign for state in most_complete):
+        return False
+    configurations = [state_of(node).configuration for node in nodes]
+    return any(
+        each.is_joint and state.me in each.voters and state.me not in each.outgoing
+        for each in configurations
+        for state in most_complete
+    )
 
 
 def _votes(node: SimulatedNode) -> bool:

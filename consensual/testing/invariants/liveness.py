@@ -123,15 +123,20 @@ def _seeks_as_replica(node: SimulatedNode) -> bool:
     return is_replica and not state.is_attached and is_discovering(state)
 
 
+def can_join_as_replica(node: SimulatedNode, cluster_id: str, members: list[SimulatedNode]) -> bool:
+    """Return whether a replica has not joined, although it knows a member and was not refused."""
+    state = state_of(node)
+    return (
+        _seeks_as_replica(node)
+        and state.cluster_id in ('', cluster_id)
+        and not (state.discovery.refusal or state.discovery.delay)
+        and any(member.name in node.peers for member in members)
+    )
+
+
 def _missing_replicas(simulation: Simulation, cluster_id: str) -> list[SimulatedNode]:
-    """Return the replicas that have not joined, although a member replies and has not refused."""
-    return [
-        node
-        for node in filter(_seeks_as_replica, simulation.running)
-        if state_of(node).cluster_id in ('', cluster_id)
-        and not (state_of(node).discovery.refusal or state_of(node).discovery.delay)
-        and any(member.name in node.peers for member in _running_members(simulation, cluster_id))
-    ]
+    members = _running_members(simulation, cluster_id)
+    return [node for node in simulation.running if can_join_as_replica(node, cluster_id, members)]
 
 
 def _check_progress(simulation: Simulation, checker: InvariantChecker, cluster_id: str) -> None:
@@ -256,7 +261,7 @@ def _possible_configurations(state: State) -> list[Configuration]:
     return [entry.configuration for entry in state.configurations if entry.index >= first]
 
 
-def _log_position(node: SimulatedNode) -> tuple[int, int]:
+def log_position(node: SimulatedNode) -> tuple[int, int]:
     """Return the last term and the last index of a node's log.
 
     The node with the greatest pair has the *most complete* log, as in an election (§5.4.1).
@@ -277,7 +282,7 @@ def _can_progress(simulation: Simulation, cluster_id: str) -> bool:
     alive = {state_of(node).me for node in attached}
     if not attached:
         return False
-    most_complete = max(attached, key=_log_position)
+    most_complete = max(attached, key=log_position)
     configurations = _possible_configurations(state_of(most_complete))
     if not configurations:
         return False
@@ -296,7 +301,7 @@ def _running_members(simulation: Simulation, cluster_id: str) -> list[SimulatedN
     attached = _attached_nodes(simulation, cluster_id)
     if not attached:
         return []
-    configurations = _possible_configurations(state_of(max(attached, key=_log_position)))
+    configurations = _possible_configurations(state_of(max(attached, key=log_position)))
     members = configurations[-1].members if configurations else ()
     return [node for node in attached if state_of(node).me in members]
 
@@ -328,7 +333,7 @@ def _why_not_at_rest(simulation: Simulation, cluster_id: str) -> str | None:
         return 'no member is running'
     leaders = [node for node in members if node.status.role == 'leader']
     if len(leaders) != 1:
-        most_complete = max(_attached_nodes(simulation, cluster_id), key=_log_position)
+        most_complete = max(_attached_nodes(simulation, cluster_id), key=log_position)
         kind = 'a member' if most_complete in members else 'not a member'
         return (
             f'there are {len(leaders)} leaders, not one: {leaders}; the members are {members}; the '
@@ -349,7 +354,7 @@ def _why_not_at_rest(simulation: Simulation, cluster_id: str) -> str | None:
         return f'nodes that lost their data were not added again: {without_data}'
     for node in members:
         status = node.status
-        if _log_position(node) != _log_position(leader):
+        if log_position(node) != log_position(leader):
             return f'the log of {node} differs from that of the leader, {leader}'
         if not status.last_index == status.commit_index == status.applied_index:
             return f'{node} has not applied all entries of its log'

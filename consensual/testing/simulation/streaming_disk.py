@@ -16,7 +16,6 @@ from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from consensual.raft.errors import StorageCorrupted
 from consensual.raft.records import Snapshot, SnapshotData, Stored, Write, streamed_data
 from consensual.storage.sqlite.reader import open_exclusive
 from consensual.storage.sqlite.writer import Database
@@ -123,13 +122,15 @@ class _StreamingDisk(Disk):
             return
         expected = whole_data(snapshot.data)
         read_chunk = source.read_chunk
+        database = self.database
         name = f'the snapshot up to index {snapshot.index}'
 
         def read_and_check(number: int) -> bytes:
             try:
                 chunk = read_chunk(number)
-            except StorageCorrupted:
-                self._report(f'chunk {number} of {name} is missing or damaged')
+            except Exception as error:
+                if database is self.database:  # otherwise the read is from before a stop
+                    self._report(f'reading chunk {number} of {name} raised {type(error).__name__}')
                 raise
             start = number * SnapshotData.CHUNK_SIZE
             if chunk != expected[start : start + SnapshotData.CHUNK_SIZE]:

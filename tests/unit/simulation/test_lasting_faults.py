@@ -33,7 +33,7 @@ def test_cluster_that_needs_all_voters_is_found_only_with_lasting_faults(
 ) -> None:
     monkeypatch.setattr(
         commitment,
-        'quorum_index',
+        'quorum_value',
         lambda groups, index_of: min(index_of(voter) for group in groups for voter in group),
     )
     plan = replace(draw_plan(1, 1.0, has_stress=False), schedule=[], clients=0)
