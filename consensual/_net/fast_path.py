@@ -137,27 +137,25 @@ class FastPathProtocol(HTTPProtocol):
         """
         end = self._start.find(END_OF_HEADERS) + len(END_OF_HEADERS)
         head = self._start[:end]
+        if not self._has_passed_only(request, head, end):
+            return None
+        self._passed = 0
+        self._start = b''
+        length = _LENGTH.search(head)
+        if length is None or not _can_be_repeated(request):
+            return None
+        return head[: length.start(1)], head[length.end(1) :]
+
+    def _has_passed_only(self, request: web.Request, head: bytes, end: int) -> bool:
+        """Return whether aiohttp has got exactly this request, whose body begins at `end`."""
+        has_whole_body = request.content.is_eof() and 'Transfer-Encoding' not in request.headers
+        if not has_whole_body:
+            return False
+        if self._passed != end + (request.content_length or 0):
+            return False
         # If aiohttp's line count differs from that of `head`, its head may have ended elsewhere.
         lines = len(request.raw_headers) + 2  # with the request line and the empty line
-        if (
-            not request.content.is_eof()
-            or 'Transfer-Encoding' in request.headers
-            or self._passed != end + (request.content_length or 0)
-            or head.count(b'\n') != lines
-            or head.count(b'\r\n') != lines
-        ):
-            return None
-        self._passed, self._start = 0, b''
-        length = _LENGTH.search(head)
-        is_usual = (
-            BODY in request  # the handler has called `read_body`, so it can get another body
-            and request.method == 'POST'
-            and request.version == HttpVersion11
-            and request.keep_alive
-            and not any(name in request.headers for name in _UNUSUAL)
-            and not request.app.on_response_prepare  # `_send` would skip these callbacks
-        )
-        return (head[: length.start(1)], head[length.end(1) :]) if length and is_usual else None
+        return head.count(b'\n') == head.count(b'\r\n') == lines
 
     def _send(self, response: web.StreamResponse) -> bool:
         """Write a small 200 response directly. Return False if aiohttp must send it instead."""
@@ -230,3 +228,14 @@ class FastPathProtocol(HTTPProtocol):
 @lru_cache(1)
 def _format_date(seconds: int) -> bytes:
     return formatdate(seconds, usegmt=True).encode()
+
+
+def _can_be_repeated(request: web.Request) -> bool:
+    """Return whether the handler of a request can get it again with another body."""
+    if BODY not in request:  # the handler has not called `read_body`
+        return False
+    if request.app.on_response_prepare:  # `_send` would skip these callbacks
+        return False
+    is_persistent = request.version == HttpVersion11 and request.keep_alive
+    has_unusual_header = any(name in request.headers for name in _UNUSUAL)
+    return request.method == 'POST' and is_persistent and not has_unusual_header

@@ -416,31 +416,49 @@ class Config:
     )
 
     def __post_init__(self) -> None:
-        if self.replica and (self.solo or self.join or self.restore):
-            raise ConfigError(
-                'a replica joins by peers or peers-dns: remove solo, join and restore'
-            )
-        if self.peers and (self.solo or self.join):
-            raise ConfigError('peers replaces solo and join: remove these')
-        if self.peers_dns is not None and (self.peers or self.solo or self.join or self.restore):
-            raise ConfigError('peers-dns replaces peers, solo, join and restore: remove these')
-        if (self.tls_cert is None) is not (self.tls_key is None):
-            raise ConfigError('tls-cert and tls-key belong together: set both, or neither')
-        if self.tls_ca is not None and self.tls_cert is None:
-            raise ConfigError('tls-ca needs a certificate: set tls-cert and tls-key, too')
-        if (self.url.scheme == 'https') is not (self.tls_cert is not None):
-            raise ConfigError(
-                f'{self.url} does not match the TLS settings: the URL must be https://… with '
-                'tls-cert, and http://… without it'
-            )
+        self._check_joining()
+        self._check_tls()
         if not self.heartbeat > 0:
             raise ConfigError(
                 f'heartbeat must be a number of seconds above 0, not {self.heartbeat}'
             )
-        address, grpc_address = self.address(), self.grpc_address()  # they raise if invalid
-        if grpc_address is not None and grpc_address[1] in (0, address[1]):
+        self._check_ports()
+
+    def _check_joining(self) -> None:
+        has_solo_or_join = bool(self.solo or self.join)
+        begins_as_voter = has_solo_or_join or bool(self.restore)
+        if self.replica and begins_as_voter:
             raise ConfigError(
-                f'grpc needs a port of its own, such as 2379, and cannot use {grpc_address[1]}'
+                'a replica joins by peers or peers-dns: remove solo, join and restore'
+            )
+        if self.peers and has_solo_or_join:
+            raise ConfigError('peers replaces solo and join: remove these')
+        if self.peers_dns is not None and (self.peers or begins_as_voter):
+            raise ConfigError('peers-dns replaces peers, solo, join and restore: remove these')
+
+    def _check_tls(self) -> None:
+        has_certificate = self.tls_cert is not None
+        has_key = self.tls_key is not None
+        is_https = self.url.scheme == 'https'
+        if has_certificate != has_key:
+            raise ConfigError('tls-cert and tls-key belong together: set both, or neither')
+        if self.tls_ca is not None and not has_certificate:
+            raise ConfigError('tls-ca needs a certificate: set tls-cert and tls-key, too')
+        if is_https != has_certificate:
+            raise ConfigError(
+                f'{self.url} does not match the TLS settings: the URL must be https://… with '
+                'tls-cert, and http://… without it'
+            )
+
+    def _check_ports(self) -> None:
+        _, port = self.address()  # both methods raise for an invalid address
+        grpc_address = self.grpc_address()
+        if grpc_address is None:
+            return
+        _, grpc_port = grpc_address
+        if grpc_port in (0, port):
+            raise ConfigError(
+                f'grpc needs a port of its own, such as 2379, and cannot use {grpc_port}'
             )
 
     @property

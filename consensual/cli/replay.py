@@ -27,6 +27,7 @@ from consensual.raft.records import (
     Configuration,
     Member,
     OpenSession,
+    Write,
     payload_count,
 )
 from consensual.raft.sansio import (
@@ -403,15 +404,12 @@ def describe_effects(effects: Effects) -> str:
         parts.append('resets its state')
     if effects.restore_snapshot is not None:
         parts.append(f'restores the snapshot up to {effects.restore_snapshot.index}')
-    if (write := effects.write) is not None:
-        written = [] if write.hard_state is None else ['term and vote']
-        if write.first_index is not None:
-            written.append(f'{_count(len(write.entries), "entry")} from {write.first_index} on')
-        if write.snapshot is not None:
-            written.append(f'snapshot up to {write.snapshot.index}')
-        parts.append(f'write {write.number}: {", ".join(written)}')
-    for kind in dict.fromkeys(type(request).__name__ for request in effects.requests):
-        peers = [r.route.receiver for r in effects.requests if type(r).__name__ == kind]
+    if effects.write is not None:
+        parts.append(_describe_write(effects.write))
+    receivers: dict[str, list[str]] = {}  # by the kind of request
+    for request in effects.requests:
+        receivers.setdefault(type(request).__name__, []).append(request.route.receiver)
+    for kind, peers in receivers.items():
         parts.append(f'sends {kind} to {" ".join(peers)}')
     if effects.replies:
         parts.append(f'sends {_count(len(effects.replies), "reply")}')
@@ -421,6 +419,17 @@ def describe_effects(effects: Effects) -> str:
         parts.append(f'applies {first}' if first == last else f'applies {first} to {last}')
     parts.extend(f'logs: {message.text}' for message in effects.log_messages)
     return '; '.join(parts) or 'no output'
+
+
+def _describe_write(write: Write) -> str:
+    parts = []
+    if write.hard_state is not None:
+        parts.append('term and vote')
+    if write.first_index is not None:
+        parts.append(f'{_count(len(write.entries), "entry")} from {write.first_index} on')
+    if write.snapshot is not None:
+        parts.append(f'snapshot up to {write.snapshot.index}')
+    return f'write {write.number}: {", ".join(parts)}'
 
 
 def describe_configuration(configuration: Configuration) -> str:

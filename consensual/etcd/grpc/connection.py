@@ -168,32 +168,49 @@ class Connection(Protocol):
 
     def work(self, end: float) -> bool:
         """Handle frames until `perf_counter` is at `end`, and write. Return whether to go on."""
-        transport, http2 = self._transport, self.http2
         if self.is_closed:
             for call in [*islice(self.calls.values(), CANCELLATIONS)]:
                 call.cancel()
             return bool(self.calls)
-        if transport.is_closing():  # `connection_lost` follows
+        if self._transport.is_closing():  # `connection_lost` follows
             return False
-        has_more = False
+        is_out_of_time = False
         # While the client does not read, its frames wait: most of them need a response.
-        while self._is_writing and not has_more and http2.handle_frame():
-            if not self.is_authorised and http2.handled - self._forgiven > UNAUTHORISED_BYTES:
+        while self._is_writing and self.http2.handle_frame():
+            if not self.is_authorised and self._has_sent_too_much:
                 self.abort()
-                return True
-            has_more = perf_counter() >= end
-        if self._may_send and self._is_writing and not http2.is_closed:
-            self._send_blocked()
-        self._allowance = WRITE_SIZE
-        if output := http2.take_output():
-            transport.write(output)
-        if http2.is_closed:
+                return True  # to cancel the calls
+            is_out_of_time = perf_counter() >= end
+            if is_out_of_time:
+                break
+        self._write()
+        if self.http2.is_closed:
             self.abort()
             return True
-        if not self._is_reading and http2.unhandled <= READ_SIZE and not transport.is_closing():
+        if not self._is_reading:
+            self._resume_reading_if_due()
+        has_work = is_out_of_time or self._may_send
+        return has_work and self._is_writing
+
+    @property
+    def _has_sent_too_much(self) -> bool:
+        return self.http2.handled - self._forgiven > UNAUTHORISED_BYTES
+
+    def _write(self) -> None:
+        """Write the frames of this turn, with those of the blocked calls that have got room."""
+        can_write = self._is_writing and not self.http2.is_closed
+        if can_write and self._may_send:
+            self._send_blocked()
+        self._allowance = WRITE_SIZE
+        output = self.http2.take_output()
+        if output:
+            self._transport.write(output)
+
+    def _resume_reading_if_due(self) -> None:
+        has_caught_up = self.http2.unhandled <= READ_SIZE
+        if has_caught_up and not self._transport.is_closing():
             self._is_reading = True
-            transport.resume_reading()
-        return self._is_writing and (has_more or self._may_send)
+            self._transport.resume_reading()
 
     def _send_blocked(self) -> None:
         self._may_send = False

@@ -225,18 +225,16 @@ class Rest:
         if self._node.status.failure is not None:
             error = 'the node has stopped because of an error: see GET /status'
         if self._etcd is None:
-            return json_response('up') if error is None else error_response(503, error)
+            return _health_response(error)
         query = _.query  # the name of the parameter is that of earlier releases
         reason = error or self._etcd.health.why_unhealthy(
             is_serializable=query.get('serializable') == 'true',
             excluded=query.getall('exclude', ()),
         )
-        if reason and ('serializable' in query or 'exclude' in query):
+        is_etcd_probe = 'serializable' in query or 'exclude' in query
+        if reason and is_etcd_probe:
             error = reason
-        fields = {'health': 'false' if reason else 'true', 'reason': reason}
-        response = json_response('up') if error is None else error_response(503, error)
-        response.body = encode({'error': error, 'result': None if error else 'up', **fields})
-        return response
+        return _health_response(error, health='false' if reason else 'true', reason=reason)
 
     async def status(self, _: web.Request) -> web.StreamResponse:
         """Return the fields of the `NodeStatus`, and the node's `problems`."""
@@ -492,3 +490,15 @@ def _prometheus_collector(
     except ImportError:
         return None
     return PrometheusCollector(node, etcd)
+
+
+def _health_response(error: str | None, **etcd_fields: str) -> web.Response:
+    if error is None:
+        result = 'up'
+        response = json_response(result)
+    else:
+        result = None
+        response = error_response(503, error)
+    if etcd_fields:
+        response.body = encode({'error': error, 'result': result, **etcd_fields})
+    return response

@@ -168,21 +168,27 @@ class Range(Keys, frozen=True, tag_field='op', tag='range'):
             return {'count': count}
         if self._has_limits:
             items = (item for item in items if self._is_within_limits(_parse_numbers(item[1])))
-        if self.sort_by != 'key':  # equal ones stay in the order of their keys
-            convert = str if self.sort_by == 'value' else int
-            parse = parse_record if self.sort_by == 'value' else _parse_numbers
-            items = sorted(
-                items,
-                key=lambda item: convert(getattr(parse(item[1]), self.sort_by)),
-                reverse=self.is_descending,
-            )
-        elif self.is_descending:
-            items = reversed([*items])
-        rest = iter(items)
-        records = dict(islice(rest, self.limit) if 0 < self.limit < count else rest)
+        rest = iter(self._sort(items))
+        is_cut = 0 < self.limit < count
+        records = dict(islice(rest, self.limit) if is_cut else rest)
+        has_more = next(rest, None) is not None
         if not self.has_values:
             records = {key: without_value(text) for key, text in records.items()}
-        return {'records': records, 'more': next(rest, None) is not None, 'count': count}
+        return {'records': records, 'more': has_more, 'count': count}
+
+    def _sort(self, items: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
+        """Return the items in the requested order. Equal ones stay in the order of their keys."""
+        if self.sort_by != 'key':
+            return sorted(items, key=self._sort_key, reverse=self.is_descending)
+        if self.is_descending:
+            return reversed([*items])
+        return items
+
+    def _sort_key(self, item: tuple[str, str]) -> str | int:
+        _, text = item
+        if self.sort_by == 'value':
+            return str(parse_record(text).value)
+        return int(getattr(_parse_numbers(text), self.sort_by))
 
     def result_size(self, store: Store, written: tuple[str, str | None]) -> int:
         """Return the characters of the present records that `apply` may return.
@@ -300,6 +306,40 @@ def _keys_of(step: Compare | Operation) -> Keys:
     return Keys(step.key) if isinstance(step, Put) else step
 
 
+def _check_operations(
+    store: Store,
+    writes: list[Operation],
+    reads: list[Operation],
+    result_limit: float,
+    protocol: int,
+) -> None:
+    """Raise `TransactionFailed` if an operation is not possible, or the result is too large."""
+    written = _span_of(writes if reads else [])
+    result_size = 0
+    # Check writes before reads, as etcd does. Otherwise the caller could get another error.
+    for operation in writes + reads:
+        if not isinstance(operation, Delete):  # a deletion is always possible
+            operation.check(store)
+        if result_limit == inf:
+            continue
+        counts_all_records = protocol < 3
+        if counts_all_records or not isinstance(operation, Range):
+            result_size += _size_read_by(operation, store)
+        else:
+            result_size += operation.result_size(store, written)
+        if result_size > result_limit:
+            raise TransactionFailed(TOO_LARGE)
+
+
+def _growth_by(writes: list[Operation], store: Store) -> int:
+    """Return the bytes by which these operations may let the store grow."""
+    growth = 0
+    for write in writes:
+        if isinstance(write, Put) and write.value is not None:
+            growth += store.growth_by(write.key, len(write.value))
+    return growth
+
+
 def _span_of(operations: list[Operation]) -> tuple[str, str | None]:
     """Return the smallest range, as for `Store.keys`, that has the keys of all operations."""
     limits = [_keys_of(operation).limits for operation in operations]
@@ -358,25 +398,14 @@ class Transaction(_Request, frozen=True, tag_field='op', tag='transaction'):
         """
         writes: list[Operation] = []
         reads: list[Operation] = []
-        plan = self.choose(store, writes, reads, Work(store, protocol) if protocol >= 3 else None)
-        if protocol >= 3 and len(writes) + len(reads) > 1:
+        limits_work = protocol >= 3
+        comparisons = Work(store, protocol) if limits_work else None
+        plan = self.choose(store, writes, reads, comparisons)
+        if limits_work and len(writes) + len(reads) > 1:
             Work(store, protocol).add(plan.operations())
-        written = _span_of(writes if reads else [])
-        # Check writes before reads, as etcd does. Otherwise the caller could get another error.
-        for operation in writes + reads:
-            if not isinstance(operation, Delete):  # a deletion is always possible
-                operation.check(store)
-            if result_limit == inf:
-                continue
-            if protocol >= 3 and isinstance(operation, Range):
-                result_limit -= operation.result_size(store, written)
-            else:
-                result_limit -= _size_read_by(operation, store)
-            if result_limit < 0:
-                raise TransactionFailed(TOO_LARGE)
+        _check_operations(store, writes, reads, result_limit, protocol)
         if check_room is not None:
-            puts = (it for it in writes if isinstance(it, Put) and it.value is not None)
-            check_room(sum(store.growth_by(put.key, len(put.value or '')) for put in puts))
+            check_room(_growth_by(writes, store))
         return plan.apply(store)
 
     def choose(
