@@ -2,7 +2,7 @@
 
 A large request claims its memory before it is read. While it waits for that, its data stays with
 the sender. Each kind of request has a budget of its own, so that large writes keep out neither
-small requests nor other nodes. See `backpressure` for responses.
+small requests nor other nodes. See `route_limits` for responses.
 """
 
 from asyncio import Event, get_running_loop
@@ -35,7 +35,7 @@ class Budget:
 
     limit, used: in bytes.
     waiting: the claims that are not granted yet, the oldest first.
-    buffered: the bytes that have arrived of the requests that wait in an `Admission`.
+    buffered: the bytes that have arrived of the requests that wait in their `RequestMemory`.
     """
 
     __slots__ = 'buffered', 'limit', 'used', 'waiting'
@@ -147,7 +147,7 @@ class Budgets:
         )
 
 
-class Admission:
+class RequestMemory:
     """The claims of one request by HTTP or gRPC. The end of its `with` block releases them.
 
     patience: seconds for which the request may wait for memory.
@@ -169,7 +169,7 @@ class Admission:
         for claim in self._claims:
             claim.release()
 
-    async def admit(self, size: int, buffered: int = BUFFERED) -> None:
+    async def claim(self, size: int, buffered: int = BUFFERED) -> None:
         """Wait for the memory for a request of `size` bytes, unless it has got that already.
 
         buffered: how many of these bytes can arrive meanwhile.
@@ -198,9 +198,9 @@ class Admission:
     def _budget_for(self, size: int) -> Budget:
         return self._budgets.small if size <= SMALL else self._budgets.large
 
-    async def admit_json(self, text: bytes) -> None:
+    async def claim_json(self, text: bytes) -> None:
         """Wait for the memory to decode and handle a JSON text. Raises `Overloaded`."""
-        await self.admit(len(text))
+        await self.claim(len(text))
         if (excess := estimate_memory(text) - COPIES * len(text)) > 0:
             await self._claim(self._budgets.values, excess, 0)
 

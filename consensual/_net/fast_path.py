@@ -23,10 +23,10 @@ from typing import Any
 from aiohttp import HttpVersion11, web
 from aiohttp.typedefs import Middleware
 
-from consensual._net.backpressure import CHUNK_SIZE
 from consensual._net.connections import END_OF_HEADERS, HTTPProtocol
 from consensual._net.framing import limit_reads
 from consensual._net.messages import BODY, Handler
+from consensual._net.route_limits import CHUNK_SIZE
 
 HEAD_LIMIT, HEAD_COUNT = 1 << 13, 8
 """Largest size of a cached head, in bytes, and largest number of cached heads per connection."""

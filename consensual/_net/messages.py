@@ -16,7 +16,7 @@ from yarl import URL
 
 from consensual import raft
 from consensual._host.logs import sendable
-from consensual._net.budgets import SMALL, TINY, Admission
+from consensual._net.budgets import SMALL, TINY, RequestMemory
 from consensual._net.limits import TIMEOUT_LIMIT
 from consensual.raft import errors
 from consensual.raft.errors import (
@@ -53,16 +53,16 @@ BODY = web.RequestKey('body', bytes)
 _decode = msgspec.json.Decoder().decode
 
 
-async def read_json(request: web.Request, admission: Admission | None = None) -> Any:
+async def read_json(request: web.Request, memory: RequestMemory | None = None) -> Any:
     """Return the JSON value in the request body, or `NO_BODY`.
 
-    admission: claims the memory for the request first, and raises `Overloaded` if there is none.
+    memory: claims the memory for the request first, and raises `Overloaded` if there is none.
 
     Raises `TooLarge` if the body is larger than `BODY_LIMIT`, `InvalidParameters` if it is
     incomplete, not JSON, or nested too deeply, `HTTPRequestTimeout` if it does not arrive within
     `BODY_TIMEOUT`, and `HTTPUnsupportedMediaType` if it is compressed.
     """
-    body = await read_body(request, BODY_LIMIT, admission)
+    body = await read_body(request, BODY_LIMIT, memory)
     if not body:
         return NO_BODY
     try:
@@ -74,23 +74,23 @@ async def read_json(request: web.Request, admission: Admission | None = None) ->
 
 
 async def read_body(
-    request: web.Request, limit: int = BODY_LIMIT, admission: Admission | None = None
+    request: web.Request, limit: int = BODY_LIMIT, memory: RequestMemory | None = None
 ) -> bytes:
-    """Return the request body. See `read_json` for `admission` and the errors.
+    """Return the request body. See `read_json` for `memory` and the errors.
 
     limit: the largest size, in bytes.
     """
     body = request.get(BODY)
     if body is None:
-        body = request[BODY] = await _receive_body(request, limit, admission)
+        body = request[BODY] = await _receive_body(request, limit, memory)
     if len(body) > limit:
         raise _too_large(limit)
-    if len(body) > TINY and admission is not None:
-        await admission.admit_json(body)
+    if len(body) > TINY and memory is not None:
+        await memory.claim_json(body)
     return body
 
 
-async def _receive_body(request: web.Request, limit: int, admission: Admission | None) -> bytes:
+async def _receive_body(request: web.Request, limit: int, memory: RequestMemory | None) -> bytes:
     if request.headers.get('Content-Encoding', 'identity') != 'identity':
         raise web.HTTPUnsupportedMediaType(
             reason='compressed bodies are not supported: send the body without compression'
@@ -98,8 +98,8 @@ async def _receive_body(request: web.Request, limit: int, admission: Admission |
     length = request.content_length or 0
     if length > limit:
         raise _too_large(limit)
-    if length > SMALL and admission is not None:
-        await admission.admit(length)
+    if length > SMALL and memory is not None:
+        await memory.claim(length)
     chunks: list[bytes] = []
     size = 0
     try:
@@ -112,8 +112,8 @@ async def _receive_body(request: web.Request, limit: int, admission: Admission |
                 if size > limit:
                     raise _too_large(limit)
                 chunks.append(chunk)
-                if size > SMALL and admission is not None:
-                    await admission.admit(limit)  # for a body without a `Content-Length`
+                if size > SMALL and memory is not None:
+                    await memory.claim(limit)  # for a body without a `Content-Length`
     except TimeoutError:
         raise web.HTTPRequestTimeout(
             reason=f'the body did not arrive within {BODY_TIMEOUT:g} s'

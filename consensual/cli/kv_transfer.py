@@ -54,7 +54,7 @@ BAR_WIDTH = 24
 _encode = msgspec.json.Encoder().encode
 
 
-class Line(Struct, forbid_unknown_fields=True, omit_defaults=True):
+class ExportedKey(Struct, forbid_unknown_fields=True, omit_defaults=True):
     """One key with its value. `version` is ignored, so that the output of `kv range` fits, too."""
 
     key: str | None = None
@@ -87,7 +87,7 @@ class Line(Struct, forbid_unknown_fields=True, omit_defaults=True):
         return _checked('base64_transaction', {'success': [put]}, ENCODED_LIMIT)
 
 
-_decode_line = msgspec.json.Decoder(Line).decode
+_decode_line = msgspec.json.Decoder(ExportedKey).decode
 
 
 def _checked(action: str, parameters: Any, size_limit: int) -> tuple[str, Raw]:

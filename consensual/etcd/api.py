@@ -19,9 +19,9 @@ from msgspec import Raw
 
 from consensual import raft
 from consensual._net.access import Access, mark_as_public, reject_foreign_page
-from consensual._net.backpressure import Backpressure
-from consensual._net.budgets import Admission
+from consensual._net.budgets import RequestMemory
 from consensual._net.messages import Handler, drop_tracebacks, read_body
+from consensual._net.route_limits import RouteLimits
 from consensual.etcd import requests, responses
 from consensual.etcd.backups import BackupFiles
 from consensual.etcd.counters import Counters
@@ -169,7 +169,7 @@ class EtcdApi:
     """etcd's API for one node.
 
     access: checks the requests. A client sends its token with or without `Bearer`.
-    unread: backpressure; counts the responses that clients have not read yet. All routes share it.
+    unread: the limits that all routes of the node share, such as that of unread responses.
 
     calls, streams: the functions for all requests, by path without a prefix. They do not check the
         token. They raise `EtcdError` and `ConsensualError`. See also `call_for`.
@@ -180,12 +180,12 @@ class EtcdApi:
     """
 
     def __init__(
-        self, node: 'raft.Node', access: Access, *, unread: Backpressure | None = None
+        self, node: 'raft.Node', access: Access, *, unread: RouteLimits | None = None
     ) -> None:
         self._node = node
         self._access = access
         self._commands = Commands(node)
-        self.unread = Backpressure() if unread is None else unread
+        self.limits = RouteLimits() if unread is None else unread
         self.open_requests = OpenRequests(STOPPED)
         self.health = Health(node, self.open_requests)
         self.counters = Counters()
@@ -286,7 +286,7 @@ class EtcdApi:
             async with self.health.with_leader.until_closed():
                 await stream(requests, send)
 
-        return lambda request: JsonStream(request, self.unread).serve(
+        return lambda request: JsonStream(request, self.limits).serve(
             with_leader if _requires_leader(request) else stream
         )
 
@@ -305,7 +305,7 @@ class EtcdApi:
                     self.check_token(request.headers.get('Authorization'), path)
                 if self.health.with_leader.is_closed and _requires_leader(request):
                     self.health.with_leader.check()
-                return self.unread.send(request, await handler(request))
+                return self.limits.send(request, await handler(request))
             except (EtcdError, ConsensualError) as error:
                 drop_tracebacks(error)
                 return error_response(error)
@@ -340,9 +340,9 @@ class EtcdApi:
         """
 
         async def handle(request: web.Request) -> web.StreamResponse:
-            with Admission(self.unread.budgets, PATIENCE) as admission:
+            with RequestMemory(self.limits.budgets, PATIENCE) as memory:
                 # Without a token, nobody may take the memory of clients.
-                body = await read_body(request, limit, None if path == LOGIN else admission)
+                body = await read_body(request, limit, None if path == LOGIN else memory)
                 try:
                     value = msgspec.json.decode(body) if body else None
                 except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -352,7 +352,7 @@ class EtcdApi:
             if not isinstance(fields, LargeResponse):
                 return _response(fields)
             chunks = await self.encode_large(encode_json(fields), fields.room)
-            return self.unread.send_json(request, consume(chunks), sum(map(len, chunks)))
+            return self.limits.send_json(request, consume(chunks), sum(map(len, chunks)))
 
         return handle
 
@@ -437,18 +437,18 @@ class EtcdApi:
         """Return the response with a result. Only a read can raise `Overloaded`."""
         keys, characters = measure(result)
         room = KEY_SIZE * keys + characters * 4 // 3 if is_read else 0  # JSON has base64
-        self.unread.check_room(room)
+        self.limits.check_room(room)
         header = self.header(result['revision'])
         if keys > MANY_KEYS or characters > LARGE_RESPONSE:
             return LargeResponse({'header': header, **convert(KeyValues)}, room)
         return {'header': header, **convert(responses.key_values)}
 
     async def encode_large(self, pieces: Iterator[bytes], room: int = 0) -> list[bytes]:
-        """Run an encoder in a thread; return the chunks. Add them to `unread` before any `await`.
+        """Run an encoder in a thread; return the chunks. Add them to `limits` before any `await`.
 
         room: see `LargeResponse`. Raises `Overloaded` if there is not as much.
         """
-        with self.unread.reserve(room):
+        with self.limits.reserve(room):
             return await self.run_in_thread(join_small, pieces)
 
     async def run_in_thread(self, function: Callable[..., T], *arguments: Any) -> T:

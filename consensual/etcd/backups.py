@@ -14,7 +14,7 @@ from typing import Any
 
 from consensual import raft
 from consensual._host.threads import own_threads
-from consensual._net.backpressure import reserve_backup
+from consensual._net.route_limits import reserve_backup
 from consensual.etcd.errors import UNKNOWN, EtcdError
 from consensual.etcd.responses import without_defaults
 from consensual.etcd.streams import Send
@@ -23,7 +23,7 @@ from consensual.raft.records import chunks_of
 from consensual.raft.spool import Spool
 
 CHUNK_SIZE = 1 << 15
-"""Bytes of the file in each message. `Backpressure` never rejects a message this small."""
+"""Bytes of the file in each message. `RouteLimits` never rejects a message this small."""
 
 
 class BackupFiles:

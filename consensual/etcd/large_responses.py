@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.json import encode
 
-from consensual._net.backpressure import CHUNK_SIZE
+from consensual._net.route_limits import CHUNK_SIZE
 from consensual.etcd import responses
 from consensual.machines.kv.results import in_groups
 
@@ -19,7 +19,7 @@ from consensual.machines.kv.results import in_groups
 class LargeResponse(dict[str, Any]):
     """The fields of a response whose ranges are `KeyValues`; see `EtcdApi.encode_large`.
 
-    room: the bytes that it needs from `Backpressure`; 0 if it must not be refused.
+    room: the bytes that it needs from `RouteLimits`; 0 if it must not be refused.
     """
 
     def __init__(self, fields: Mapping[str, Any], room: int) -> None:

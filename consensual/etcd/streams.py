@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from consensual._net.backpressure import Backpressure
 from consensual._net.connections import detect_loss
 from consensual._net.limits import SEND_TIMEOUT
 from consensual._net.messages import write_chunk
+from consensual._net.route_limits import RouteLimits
 from consensual.etcd.errors import NO_LEADER, UNAVAILABLE, UNKNOWN, EtcdError
 from consensual.raft.errors import ConsensualError
 
@@ -29,7 +29,7 @@ Send = Callable[[dict[str, Any]], Awaitable[None]]
 """Sends the fields of a response, and waits while the client reads slowly.
 
 Do not call it again before it has returned, nor after it was cancelled. Raises `Overloaded` if a
-large response exceeds the limit of `Backpressure`, and `OSError` if the client is disconnected.
+large response exceeds the limit of `RouteLimits`, and `OSError` if the client is disconnected.
 """
 
 Stream = Callable[[AsyncIterator[Any], Send], Awaitable[None]]
@@ -93,12 +93,12 @@ class OpenRequests:
 class JsonStream:
     """Runs a `Stream` over one HTTP request and its response.
 
-    unread: backpressure; counts the messages that clients have not read yet.
+    limits: counts the messages that clients have not read yet.
     """
 
-    def __init__(self, request: web.Request, unread: Backpressure) -> None:
+    def __init__(self, request: web.Request, limits: RouteLimits) -> None:
         self._request = request
-        self._backpressure = unread
+        self._limits = limits
         self._response = web.StreamResponse(headers={'Content-Type': 'application/json'})
 
     @property
@@ -129,8 +129,8 @@ class JsonStream:
 
     async def _send(self, fields: dict[str, Any]) -> None:
         line = _encode({'result': fields}) + b'\n'
-        self._backpressure.check_room(len(line))
-        self._backpressure.add(self, len(line))
+        self._limits.check_room(len(line))
+        self._limits.add(self, len(line))
         await write_chunk(self._request, self._response, line, SEND_TIMEOUT)
 
     async def _read(self) -> AsyncIterator[Any]:

@@ -19,12 +19,12 @@ from yarl import URL
 from consensual import raft
 from consensual._host.logs import copy_to, filtering
 from consensual._net.access import Access, InsecureAddress, is_loopback, needs_certificate
-from consensual._net.backpressure import Backpressure
 from consensual._net.connections import AcceptedConnections
 from consensual._net.fast_path import FastPathProtocol, use_fast_path
 from consensual._net.limits import CLOSE_DELAY, Tokens, host_and_port
 from consensual._net.listener import Port, ProtocolSwitch
 from consensual._net.messages import Handler, error_response
+from consensual._net.route_limits import RouteLimits
 from consensual.http.client.server import ClientServer
 from consensual.http.peer.handshake import HandshakeServer
 from consensual.http.peer.sender import Sender
@@ -132,15 +132,15 @@ class Receiver(_Receiver):
         self._switch: ProtocolSwitch | None = None  # while gRPC is served
         self._runner: web.AppRunner | None = None
         self._own_app: web.Application | None = None  # of `start`; it logs to `server_logger`
-        self._backpressure = Backpressure()
+        self._limits = RouteLimits()
         self._listener = Port(
             self._host,
             port if port is not None else (url.port or 0),
             context,
-            partial(self._backpressure.refusals.add, 'connections'),
+            partial(self._limits.refusals.add, 'connections'),
         )
         if isinstance(node, raft.Node):
-            node.add_check(partial(self._backpressure.check, id_of(url)))
+            node.add_check(partial(self._limits.check, id_of(url)))
         if isinstance(context, Reloading) and isinstance(node, raft.Node):
             node.add_check(partial(context.check, id_of(url), url.host))
         # Called by `drain`. Each rejects new requests of one kind, and finishes those in progress.
@@ -169,19 +169,19 @@ class Receiver(_Receiver):
         requests = RequestsInFlight()
         requests.install(app)
         self._drains.append(requests.drain)
-        PeerServer(self._node, self._access, self._handshake, self._backpressure).install(app)
+        PeerServer(self._node, self._access, self._handshake, self._limits).install(app)
         if isinstance(self._node, raft.Node):
-            unread = self._backpressure
-            clients = ClientServer(self._node, self._access, unread=unread)
+            limits = self._limits
+            clients = ClientServer(self._node, self._access, unread=limits)
             clients.install(app)
             self._drains.append(clients.drain)
             from consensual.etcd import EtcdApi  # noqa: PLC0415 - not before it is needed
 
             if EtcdApi.is_possible(self._node):
-                self.etcd = etcd = EtcdApi(self._node, self._access, unread=unread)
+                self.etcd = etcd = EtcdApi(self._node, self._access, unread=limits)
                 etcd.install(app)
                 self._drains.append(etcd.drain)
-            Rest(self._node, self._access, unread=unread, etcd=self.etcd).install(app)
+            Rest(self._node, self._access, unread=limits, etcd=self.etcd).install(app)
         app.on_cleanup.append(self._close_sender)
 
     async def _close_sender(self, _: Any) -> None:

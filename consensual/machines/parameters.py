@@ -61,13 +61,13 @@ def decode_text(
         raise _refusal(name, decoder.type, error) from error
 
 
-def _refusal(name: str, record_type: type[Struct], error: Exception) -> InvalidParameters:
+def _refusal(name: str, record_type: Any, error: Exception) -> InvalidParameters:
     refusal = InvalidParameters(f'{name} takes {_signature(record_type)}: {error}')
     refusal.built_in_signature = (name, *record_type.__struct_fields__)
     return refusal
 
 
-def _signature(record_type: type[Struct]) -> str:
+def _signature(record_type: Any) -> str:
     """Return the names of the fields as in the documentation: {key, value, ttl?}."""
     fields = msgspec.structs.fields(record_type)
     names = [field.name if field.required else f'{field.name}?' for field in fields]

@@ -338,7 +338,7 @@ class Connection(Protocol):
 
 
 class Call:
-    """One call: its requests, its responses and its status. It is a `backpressure.Reader`.
+    """One call: its requests, its responses and its status. It is a `route_limits.Reader`.
 
     task: carries out the call. It is cancelled if the client cancels the call, disconnects, or has
         set a deadline that has passed. After that, `send` and `finish` do nothing.

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from consensual import raft
 from consensual._host.logs import filtering
-from consensual._net.budgets import TINY, Admission
+from consensual._net.budgets import TINY, RequestMemory
 from consensual._net.limits import CLOSE_DELAY, SEND_TIMEOUT
 from consensual._net.messages import BODY_TIMEOUT, drop_tracebacks
 from consensual.etcd import EtcdApi
@@ -214,7 +214,7 @@ class GrpcServer:
         if requires_leader:
             self._health.with_leader.check()
         if not self._count(call, method):
-            self._api.unread.refusals.add('calls')
+            self._api.limits.refusals.add('calls')
             raise error_of(Overloaded('too many calls are open on this node: use another one'))
         self._started += 1
         call.task = create_task(
@@ -274,9 +274,9 @@ class GrpcServer:
                     await self._streams[path](self._read_all(call, method, limit), send)
             else:
                 function = self._calls.get(path) or self._api.call_for(path, token)
-                with Admission(self._api.unread.budgets, _patience_of(call)) as admission:
+                with RequestMemory(self._api.limits.budgets, _patience_of(call)) as memory:
                     if path not in PUBLIC:  # without a token, nobody may take the memory of clients
-                        await _admit(call, limit, admission)
+                        await _claim_memory(call, limit, memory)
                     fields = await function(await self._read(call, method, limit))
                 self._send(call, await self._encode(method, fields))
         except CancelledError:
@@ -310,19 +310,19 @@ class GrpcServer:
         return await self._api.encode_large(pieces, room)
 
     def _send(self, call: Call, chunks: list[bytes]) -> None:
-        """Send a response, and count it for the backpressure if the client does not take it all."""
+        """Send a response, and count it as unread if the client does not take it all."""
         size = sum(map(len, chunks))
         self._api.counters.sent_bytes += size
         call.send(*chunks)
         if call.unsent:
-            self._api.unread.add(call, size)
+            self._api.limits.add(call, size)
 
     async def _send_next(self, call: Call, method: Method, fields: Mapping[str, Any]) -> None:
         """Send the next response of a stream; see `streams.Send`."""
         chunks = await self._encode(method, fields)
         # Only streams are rejected, because their clients can continue on another node. The
         # response of any other call may be the only report of a completed write.
-        self._api.unread.check_room(sum(map(len, chunks)))
+        self._api.limits.check_room(sum(map(len, chunks)))
         self._send(call, chunks)
         if call.unsent:
             try:
@@ -364,15 +364,15 @@ def _patience_of(call: Call) -> float:
     return PATIENCE if remaining is None else remaining / 2
 
 
-async def _admit(call: Call, limit: int, admission: Admission) -> None:
+async def _claim_memory(call: Call, limit: int, memory: RequestMemory) -> None:
     """Claim the memory for the only request of a call, before its client gets more window."""
     if call.next_size is None:
         await _in_time(call.until_announced())
     size = call.next_size or 0
     if TINY < size <= limit:  # `Call.take` refuses a larger one
         if not call.take_turn():
-            await admission.wait_for_turn(call.until_turn, size, STREAM_WINDOW, grace=BODY_TIMEOUT)
-        await admission.admit(size, STREAM_WINDOW)
+            await memory.wait_for_turn(call.until_turn, size, STREAM_WINDOW, grace=BODY_TIMEOUT)
+        await memory.claim(size, STREAM_WINDOW)
 
 
 async def _in_time(arrival: Awaitable[T]) -> T:

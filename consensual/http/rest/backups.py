@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from consensual import raft
 from consensual._host.threads import own_threads
-from consensual._net.backpressure import reserve_backup
 from consensual._net.limits import ATTACH_LIMIT, SEND_TIMEOUT
 from consensual._net.messages import access_denied, timeout_of, write_chunk
+from consensual._net.route_limits import reserve_backup
 from consensual.raft import Stored
 from consensual.raft.records import chunks_of
 from consensual.raft.spool import Spool

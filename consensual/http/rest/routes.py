@@ -23,8 +23,7 @@ from consensual._net.access import (
     mark_as_public,
     reject_foreign_page,
 )
-from consensual._net.backpressure import Backpressure
-from consensual._net.budgets import Admission
+from consensual._net.budgets import RequestMemory
 from consensual._net.limits import ATTACH_LIMIT, MAX_LAG
 from consensual._net.messages import (
     NO_BODY,
@@ -42,6 +41,7 @@ from consensual._net.messages import (
     status_of,
     timeout_of,
 )
+from consensual._net.route_limits import RouteLimits
 from consensual.http.rest.backups import Backups
 from consensual.http.rest.streams import EventStreams
 from consensual.machines.kv.results import LargeResult
@@ -72,7 +72,7 @@ class Rest:
     node: the node that handles the requests.
     access: checks a request before its body is read. `GET /health` needs no token.
     streams: the event streams of `GET /events`; None creates them with default settings.
-    unread: backpressure; counts the responses that clients have not read yet. All routes share it.
+    unread: the limits that all routes of the node share, such as that of unread responses.
     etcd: the node's etcd API, if it has one. `/health` and `/metrics` then serve etcd's tools, too.
 
     Use it as `Rest(node, access).install(app)`. See docs/reference/rest.md for the routes.
@@ -84,7 +84,7 @@ class Rest:
         access: Access,
         *,
         streams: EventStreams | None = None,
-        unread: Backpressure | None = None,
+        unread: RouteLimits | None = None,
         etcd: 'EtcdApi | None' = None,
     ) -> None:
         from consensual.http.dashboard import Dashboard  # noqa: PLC0415 - not before it is needed
@@ -92,7 +92,7 @@ class Rest:
         self._node = node
         self._access = access if isinstance(access, Access) else OwnAccess(access)
         self._streams = EventStreams(node) if streams is None else streams
-        self._backpressure = Backpressure() if unread is None else unread
+        self._limits = RouteLimits() if unread is None else unread
         self._backups = Backups(node)
         self._dashboard = Dashboard(node, self._access)
         self._etcd = etcd
@@ -193,7 +193,7 @@ class Rest:
                 check(request)
                 reject_foreign_page(request)
                 check_cluster(request, self._node)
-                return self._backpressure.send(request, await handler(request))
+                return self._limits.send(request, await handler(request))
             except web.HTTPException:  # `json_errors` handles it
                 raise
             except ConsensualError as error:
@@ -210,8 +210,8 @@ class Rest:
 
     async def _read_operation(self, request: web.Request) -> Any:
         """Return the body of an operator's request. A valid one is too small to count for long."""
-        with Admission(self._backpressure.budgets, CALL_TIMEOUT) as admission:
-            return await read_json(request, admission)
+        with RequestMemory(self._limits.budgets, CALL_TIMEOUT) as memory:
+            return await read_json(request, memory)
 
     # status
 
@@ -392,10 +392,10 @@ class Rest:
                 f'{sorted(self._node.processors)} and the queries {sorted(self._node.queries)}'
             )
         # With less than half of its time, a command would often end with an unknown outcome.
-        with Admission(self._backpressure.budgets, timeout / 2) as admission:
-            body = await read_json(request, admission)
+        with RequestMemory(self._limits.budgets, timeout / 2) as memory:
+            body = await read_json(request, memory)
             parameters = None if body is NO_BODY else body
-            timeout -= admission.waited
+            timeout -= memory.waited
             if is_command:
                 return json_response(await self._node.execute(name, parameters, timeout=timeout))
             return await self._query(request, name, parameters, timeout)
@@ -414,7 +414,7 @@ class Rest:
         if type(result) is LargeResult:
             return await self._send_large(request, result)
         response = json_response(result)
-        self._backpressure.check_room(response.content_length or 0)
+        self._limits.check_room(response.content_length or 0)
         return response
 
     async def _send_large(self, request: web.Request, result: LargeResult) -> web.StreamResponse:
@@ -426,11 +426,11 @@ class Rest:
             yield b'}'
 
         size = 0
-        with self._backpressure.reserve(result.least_size):
+        with self._limits.reserve(result.least_size):
             for piece in encode_body():
                 size += len(piece)
                 await sleep(0)
-        return self._backpressure.send_json(request, encode_body(), size)
+        return self._limits.send_json(request, encode_body(), size)
 
 
 def why_not_ready(node: 'raft.Node') -> str | None:

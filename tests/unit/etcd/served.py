@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from grpc import aio
 
 from consensual._net.access import Access
-from consensual._net.backpressure import Backpressure
+from consensual._net.route_limits import RouteLimits
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc.standalone import GrpcServer
 from consensual.raft import Node
@@ -42,7 +42,7 @@ async def served(
     node: Node,
     access: Access | None = None,
     *,
-    unread: Backpressure | None = None,
+    unread: RouteLimits | None = None,
 ) -> AsyncIterator[Served]:
     """Serve the API of a node on a free port."""
     port = free_url().port or 0

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from consensual._net.backpressure import Backpressure
+from consensual._net.route_limits import RouteLimits
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc import GrpcServer, messages
 from tests.support.marks import in_virtual_time
@@ -31,7 +31,7 @@ def _frames_take_no_time(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def serving(limits: Backpressure | None = None) -> AsyncIterator[GrpcServer]:
+async def serving(limits: RouteLimits | None = None) -> AsyncIterator[GrpcServer]:
     async with Stores('a') as cluster:
         api = EtcdApi(cluster['a'], Open(), unread=limits)
         server = GrpcServer(cluster['a'], api, lambda _: None)
@@ -154,7 +154,7 @@ async def test_burst_without_a_token_is_answered_unless_its_calls_stay_open(
 
 
 async def test_large_request_gets_no_window_without_memory_and_waits_for_half_its_time() -> None:
-    limits = Backpressure()
+    limits = RouteLimits()
     others = limits.budgets.large.claim(1 << 40)
     async with serving(limits) as server:
         wire = await connect(server)
@@ -182,7 +182,7 @@ async def begin_uploads(wire: Wire, data: bytes, count: int) -> range:
 
 
 async def test_slow_uploader_keeps_out_no_large_write_of_another_client() -> None:
-    limits = Backpressure()
+    limits = RouteLimits()
     limits.budgets.large.limit = 4_000_000  # for three of these requests
     async with serving(limits) as server:
         slow = await connect(server)
@@ -200,7 +200,7 @@ async def test_slow_uploader_keeps_out_no_large_write_of_another_client() -> Non
 
 
 async def test_requests_that_wait_for_their_turn_are_bounded_by_the_budget() -> None:
-    limits = Backpressure()
+    limits = RouteLimits()
     budget = limits.budgets.large
     budget.limit = 13 * WINDOW  # also the memory for two of these requests
     async with serving(limits) as server:

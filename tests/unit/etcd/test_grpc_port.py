@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from consensual._net.access import Access
-from consensual._net.backpressure import Backpressure
+from consensual._net.route_limits import RouteLimits
 from consensual.etcd.grpc.connection import Call
 from consensual.etcd.grpc.http2 import GOAWAY
 from consensual.machines.parameters import REQUEST_LIMIT
@@ -220,7 +220,7 @@ async def test_client_that_does_not_read_its_watch_is_disconnected(
 async def test_unread_answers_are_limited_and_their_client_is_disconnected() -> None:
     """As long as it may still read, other large reads are refused."""
     ticks = count()
-    unread = Backpressure(2_000_000, clock=lambda: next(ticks) * 0.2)
+    unread = RouteLimits(2_000_000, clock=lambda: next(ticks) * 0.2)
     async with served_store(unread=unread) as port, port.connect(SMALL_WINDOW) as channel:
         await port.client.ask('kv/put', {'key': A, 'value': b64encode(b'x' * 700_000).decode()})
         calls = [await GrpcClient(channel).open('kv/range', {'key': A}) for _ in range(2)]

@@ -13,9 +13,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from consensual._net.backpressure import Backpressure
-from consensual._net.budgets import BUFFERED, Admission, Budget, estimate_memory
+from consensual._net.budgets import BUFFERED, Budget, RequestMemory, estimate_memory
 from consensual._net.refusals import PROBLEM_TIME
+from consensual._net.route_limits import RouteLimits
 from consensual.etcd import EtcdApi
 from consensual.http import Client
 from consensual.http.client.server import ClientServer
@@ -39,7 +39,7 @@ def put(value: object) -> dict[str, object]:
 
 
 @asynccontextmanager
-async def served(limits: Backpressure) -> AsyncIterator[serving.Client]:
+async def served(limits: RouteLimits) -> AsyncIterator[serving.Client]:
     """Serve a store by all routes of HTTP. In the end, no request may have memory left."""
     app = web.Application()
     async with asyncio.timeout(60), Stores('a') as cluster:
@@ -69,15 +69,15 @@ async def test_claims_are_granted_in_order_and_one_above_the_limit_when_it_is_al
 
 async def test_request_is_refused_at_once_if_too_many_wait_which_is_a_problem_for_a_while() -> None:
     now = 0.0
-    limits = Backpressure(clock=lambda: now)
+    limits = RouteLimits(clock=lambda: now)
     limits.budgets.large.limit = BUFFERED
-    first, second, third = (Admission(limits.budgets, 3600) for _ in range(3))
+    first, second, third = (RequestMemory(limits.budgets, 3600) for _ in range(3))
     with first:
-        await first.admit(1 << 20)
-        waiting = asyncio.create_task(second.admit(1 << 20))
+        await first.claim(1 << 20)
+        waiting = asyncio.create_task(second.claim(1 << 20))
         await until(lambda: limits.budgets.waiting)
         with third, pytest.raises(Overloaded, match='nothing was done'):
-            await third.admit(1 << 20)
+            await third.claim(1 << 20)
         assert {
             it.name: it.value for it in limits.check('a') if type(it) is Gauge and it.value
         } == {
@@ -116,7 +116,7 @@ async def test_large_request_waits_for_memory_while_small_ones_pass(
     path: str, options: dict[str, bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr('consensual.etcd.api.PATIENCE', 60)
-    limits = Backpressure()
+    limits = RouteLimits()
     async with served(limits) as client:
         others = limits.budgets.large.claim(1 << 40)
         large = asyncio.create_task(status_of(client, path, LARGE, **options))
@@ -137,7 +137,7 @@ async def test_request_without_memory_is_refused_and_tiny_ones_pass(
     path: str, status: int, budget: str, value: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr('consensual.etcd.api.PATIENCE', 0.001)
-    limits = Backpressure()
+    limits = RouteLimits()
     async with served(limits) as client:
         others = getattr(limits.budgets, budget).claim(1 << 40)
         assert await status_of(client, f'{path}?timeout=0.002', value) == status
@@ -147,7 +147,7 @@ async def test_request_without_memory_is_refused_and_tiny_ones_pass(
 
 
 async def test_memory_is_claimed_by_the_headers_and_released_with_the_connection() -> None:
-    limits = Backpressure()
+    limits = RouteLimits()
     async with served(limits) as client, tcp_connection_to(client.make_url('')) as connection:
         connection.send_http(
             'POST /put HTTP/1.1', {'Host': '127.0.0.1', 'Content-Length': '100000'}
@@ -156,7 +156,7 @@ async def test_memory_is_claimed_by_the_headers_and_released_with_the_connection
 
 
 async def test_failed_request_is_freed_without_the_garbage_collector() -> None:
-    async with served(Backpressure()) as client:
+    async with served(RouteLimits()) as client:
         gc.collect(0)
         gc.disable()
         try:
@@ -168,7 +168,7 @@ async def test_failed_request_is_freed_without_the_garbage_collector() -> None:
 
 
 async def test_client_repeats_a_call_for_which_the_node_had_no_memory() -> None:
-    limits = Backpressure()
+    limits = RouteLimits()
     async with served(limits) as http, Client([http.make_url('')], timeout=60) as client:
         others = limits.budgets.large_calls.claim(1 << 40)
         wide = asyncio.create_task(client.execute('put', put('x' * 20_000 + '😀')))
@@ -183,7 +183,7 @@ async def test_client_repeats_a_call_for_which_the_node_had_no_memory() -> None:
 
 
 async def test_watch_has_its_memory_until_it_is_cancelled() -> None:
-    limits = Backpressure()
+    limits = RouteLimits()
     async with served(limits) as http, Client([http.make_url('')], timeout=60) as client:
         results = client.watch_query('range', {'prefix': SMALL})
         await anext(results)

@@ -16,7 +16,7 @@ import pytest
 import trustme
 from aiohttp import web
 
-from consensual._net import backpressure, fast_path, listener, messages
+from consensual._net import fast_path, listener, messages, route_limits
 from consensual._net.fast_path import FastPathProtocol
 from consensual.etcd.responses import base64
 from consensual.http import Receiver, Sender, receiver
@@ -451,7 +451,7 @@ async def test_large_answer_is_counted_until_it_is_read(
     serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sizes = []
-    monkeypatch.setattr(backpressure.Backpressure, 'add', lambda _, __, size: sizes.append(size))
+    monkeypatch.setattr(route_limits.RouteLimits, 'add', lambda _, __, size: sizes.append(size))
     read = post('/v3/kv/range', pair('a'))
     async with serve() as server, server.connect(read, put('a', size=500_000)) as connection:
         await server.ask(connection, read)
@@ -467,7 +467,7 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
 ) -> None:
     """The client sends each request after the previous one was handled, so it does not pipeline."""
     transports, is_handled, is_paused = [], asyncio.Event(), asyncio.Event()
-    pause, send = FastPathProtocol.pause_writing, backpressure.Backpressure.send
+    pause, send = FastPathProtocol.pause_writing, route_limits.RouteLimits.send
     resume = FastPathProtocol.resume_writing
 
     def pause_writing(protocol: FastPathProtocol) -> None:
@@ -485,7 +485,7 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
 
     monkeypatch.setattr(FastPathProtocol, 'pause_writing', pause_writing)
     monkeypatch.setattr(FastPathProtocol, 'resume_writing', resume_writing)
-    monkeypatch.setattr(backpressure.Backpressure, 'send', note_answer)
+    monkeypatch.setattr(route_limits.RouteLimits, 'send', note_answer)
     read = post('/v3/kv/range', pair('a'))
     async with (
         serve(has_tls=has_tls) as server,

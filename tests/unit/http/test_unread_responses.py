@@ -15,7 +15,7 @@ from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestClient, TestServer
 from yarl import URL
 
-from consensual._net.backpressure import STALL_TIMEOUT, Backpressure
+from consensual._net.route_limits import STALL_TIMEOUT, RouteLimits
 from consensual.etcd import EtcdApi
 from consensual.etcd.responses import base64
 from consensual.http.client.server import ClientServer
@@ -59,7 +59,7 @@ class FakeReader:
 def test_answer_is_refused_until_there_is_room() -> None:
     """Small answers are not refused, because they show what is wrong, for example."""
     clock = Clock()
-    unread, first, second = Backpressure(100 * MB, clock=clock), FakeReader(40), FakeReader(40)
+    unread, first, second = RouteLimits(100 * MB, clock=clock), FakeReader(40), FakeReader(40)
     for reader in (first, second):
         unread.check_room(40 * MB)
         unread.add(reader, 40 * MB)
@@ -77,7 +77,7 @@ def test_answer_is_refused_until_there_is_room() -> None:
 def test_client_that_reads_nothing_is_disconnected_when_another_one_needs_room() -> None:
     """One that reads slowly stays connected. So do all others while there is room."""
     clock = Clock()
-    unread, slow, silent = Backpressure(100 * MB, clock=clock), FakeReader(50), FakeReader(45)
+    unread, slow, silent = RouteLimits(100 * MB, clock=clock), FakeReader(50), FakeReader(45)
     unread.add(slow, 50 * MB)
     unread.add(silent, 45 * MB)
     clock.now = STALL_TIMEOUT
@@ -90,7 +90,7 @@ def test_client_that_reads_nothing_is_disconnected_when_another_one_needs_room()
 
 def test_answer_above_the_limit_has_room_if_few_others_wait() -> None:
     """Otherwise a client could never get it."""
-    unread, small, large = Backpressure(100 * MB, clock=Clock()), FakeReader(40), FakeReader(1000)
+    unread, small, large = RouteLimits(100 * MB, clock=Clock()), FakeReader(40), FakeReader(1000)
     unread.add(small, 40 * MB)
     unread.check_room(1000 * MB)
     unread.add(large, 1000 * MB)
@@ -99,7 +99,7 @@ def test_answer_above_the_limit_has_room_if_few_others_wait() -> None:
 
 
 def test_answer_that_is_being_made_needs_room_too() -> None:
-    unread = Backpressure(100 * MB, clock=Clock())
+    unread = RouteLimits(100 * MB, clock=Clock())
     with unread.reserve(50 * MB), unread.reserve(50 * MB), pytest.raises(Overloaded):
         unread.check_room(MB)
     unread.check_room(50 * MB)
@@ -116,7 +116,7 @@ class Machine(KeyValueStore):
 @asynccontextmanager
 async def served_node() -> AsyncIterator[URL]:
     """Serve a node with `SIZE` bytes in its store; yield its URL."""
-    unread, app = Backpressure(LIMIT), web.Application()
+    unread, app = RouteLimits(LIMIT), web.Application()
     async with asyncio.timeout(60), Cluster('a', state_machine=Machine()) as cluster:
         node = cluster['a']
         ClientServer(node, Open(), unread=unread).install(app)

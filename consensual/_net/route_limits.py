@@ -1,0 +1,232 @@
+"""`RouteLimits`: what all routes of a node share, above all a limit for unread responses.
+
+Otherwise a few clients that request much data and never read it could fill the memory of a node.
+"""
+
+from asyncio import sleep
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from math import inf
+from time import monotonic
+from typing import Protocol
+from weakref import WeakKeyDictionary, WeakSet
+
+from aiohttp import web
+from aiohttp.abc import AbstractStreamWriter
+from aiohttp.payload import Payload
+from msgspec import Struct
+
+from consensual import raft
+from consensual._host.memory_plan import AMPLE_MEMORY, MemoryPlan
+from consensual._host.resources import measure_memory_use
+from consensual._net.budgets import Budgets
+from consensual._net.refusals import Refusals
+from consensual.raft.errors import Overloaded
+
+TOTAL_LIMIT = AMPLE_MEMORY.responses
+"""Largest total size of unsent responses, in bytes. A single response counts as at most half of the
+limit, so that even a response above the limit can be sent."""
+
+STALL_TIMEOUT = 5.0
+"""Seconds without progress after which a client is disconnected, if other responses need room."""
+
+MEASURE_INTERVAL = 0.1
+"""Minimum seconds between two measurements of the unsent bytes, which are slow for many clients."""
+
+CHUNK_SIZE = 1 << 16
+"""Bytes. A larger HTTP body is sent in chunks of this size, and counts towards the limit. A smaller
+body fits into the buffers of the connection."""
+
+
+class Reader(Protocol):
+    """Has data that a client has yet to read: a `Connection`, or the body of an HTTP response.
+
+    unsent: the number of bytes that wait to be sent.
+    """
+
+    @property
+    def unsent(self) -> int: ...
+
+    def abort(self) -> None:
+        """Close the connection immediately."""
+
+
+class _Progress(Struct):
+    """How much of its responses a `Reader` has sent.
+
+    added: the size of its responses, in bytes.
+    taken: how many of these bytes were sent when they were last measured.
+    since: when `taken` last grew, or when the reader was added.
+    """
+
+    since: float
+    added: int = 0
+    taken: int = 0
+
+
+class RouteLimits:
+    """Counts the responses of one node that clients have not read yet.
+
+    limit: their largest total size, in bytes. Default: `MemoryPlan.responses`.
+    clock: returns seconds, to find clients that do not read.
+
+    budgets, refusals: the memory for the node's requests, and what it has refused. They are here
+        because all routes share this object. With a `limit`, the budgets do not follow the memory.
+    """
+
+    def __init__(self, limit: int | None = None, *, clock: Callable[[], float] = monotonic) -> None:
+        memory = measure_memory_use() if limit is None else None
+        plan = AMPLE_MEMORY if memory is None else MemoryPlan(memory.limit)
+        self.refusals = Refusals(clock)
+        self.budgets = Budgets(plan.request_unit, self.refusals)
+        self._limit = plan.responses if limit is None else limit
+        self._clock = clock
+        self._readers: WeakKeyDictionary[Reader, _Progress] = WeakKeyDictionary()
+        self._reserved = 0
+        self._total = 0  # as last measured, plus all that was added since
+        self._measured_at = -inf
+
+    def check(self, name: str) -> 'Iterator[raft.Problem | raft.Gauge]':
+        """Yield the metrics and the problems of the node with that id; see `Node.add_check`."""
+        yield raft.Gauge('request_memory_bytes', self.budgets.used)
+        yield raft.Gauge('waiting_requests', self.budgets.waiting)
+        yield from self.refusals.check(name)
+
+    def check_room(self, size: int) -> None:
+        """Raise `Overloaded` if there is no room for `size` bytes. Up to `CHUNK_SIZE` always fit.
+
+        Call this only if the request changed nothing, because the error tells the client to retry.
+        """
+        if size > CHUNK_SIZE and self._total + self._counted(size) > self._limit:
+            self._measure()
+            if self._total + self._counted(size) > self._limit:
+                self.refusals.add('responses')
+                raise Overloaded(
+                    'too many responses of this node wait until their clients read them: retry '
+                    'later, request less data, or use another node'
+                )
+
+    @contextmanager
+    def reserve(self, size: int) -> Iterator[None]:
+        """Keep room for a response that is being made. Raises `Overloaded`, as `check_room`."""
+        self.check_room(size)
+        counted = self._counted(size)
+        self._reserved += counted
+        self._total += counted
+        try:
+            yield
+        finally:
+            self._reserved -= counted
+            self._total -= counted
+
+    def add(self, reader: Reader, size: int) -> None:
+        """Count a response of `size` bytes. Above the limit, disconnect stalled clients."""
+        progress = self._readers.get(reader)
+        if progress is None:
+            progress = self._readers[reader] = _Progress(self._clock())
+        progress.added += size
+        self._total += self._counted(size)
+        if self._total > self._limit:
+            self._measure()
+
+    def send(self, request: web.BaseRequest, response: web.StreamResponse) -> web.StreamResponse:
+        """Return the response. If its body is large, it is counted, and sent in chunks."""
+        if isinstance(response, web.Response) and isinstance(response.body, bytes):
+            size = len(response.body)
+            if size > CHUNK_SIZE:
+                chunks = iter([response.body])
+                response.body = body = _Body(chunks, size, request, response.content_type)
+                self.add(body, size)
+        return response
+
+    def send_json(
+        self, request: web.BaseRequest, chunks: Iterator[bytes], size: int
+    ) -> web.Response:
+        """Return a response of `size` bytes, which are counted, and taken as the client reads."""
+        body = _Body(chunks, size, request, 'application/json')
+        self.add(body, size)
+        return web.Response(body=body, content_type='application/json')
+
+    def _counted(self, size: int) -> int:
+        return min(size, self._limit // 2)
+
+    def _measure(self) -> None:
+        """Set the total to what is really unsent. Disconnect clients that make no progress."""
+        now = self._clock()
+        if now - self._measured_at < MEASURE_INTERVAL:
+            return
+        self._measured_at = now
+        self._total = self._reserved
+        for reader, progress in [*self._readers.items()]:
+            unsent = reader.unsent
+            taken = progress.added - unsent
+            if taken > progress.taken:
+                progress.taken, progress.since = taken, now
+            if not unsent:
+                del self._readers[reader]
+            elif now - progress.since >= STALL_TIMEOUT:
+                del self._readers[reader]
+                self.refusals.add('responses')
+                reader.abort()
+            else:
+                self._total += self._counted(unsent)
+
+
+class _Body(Payload):
+    """The body of a response, which is sent in chunks.
+
+    aiohttp would copy all of it into the buffer of the connection at once.
+    """
+
+    def __init__(
+        self, chunks: Iterator[bytes], size: int, request: web.BaseRequest, content_type: str
+    ) -> None:
+        super().__init__(chunks, content_type=content_type)
+        self._chunks = chunks
+        self._size = self._remaining = size
+        self._request = request
+
+    def decode(self, encoding: str = 'utf-8', errors: str = 'strict') -> str:
+        """Return the body as text, before it is sent."""
+        data = b''.join(self._chunks)
+        self._chunks = iter([data])
+        return data.decode(encoding, errors)
+
+    @property
+    def unsent(self) -> int:
+        """The number of bytes that the client's connection has not taken yet."""
+        transport = self._request.transport
+        if transport is None or transport.is_closing():
+            return 0
+        return self._remaining + transport.get_write_buffer_size()
+
+    def abort(self) -> None:
+        """Close the connection."""
+        if self._request.transport is not None:
+            self._request.transport.abort()
+
+    async def write(self, writer: AbstractStreamWriter) -> None:
+        """Send the body."""
+        for piece in self._chunks:
+            data = memoryview(piece)
+            for start in range(0, len(data), CHUNK_SIZE):
+                chunk = data[start : start + CHUNK_SIZE]
+                await writer.write(chunk)
+                self._remaining -= len(chunk)
+                await sleep(0)  # let other tasks run: `write` does not yield on a fast connection
+
+
+_busy_nodes: 'WeakSet[raft.Node]' = WeakSet()
+"""The nodes that are making or sending a backup, for `GET /backup` or for etcd's API."""
+
+
+def reserve_backup(node: 'raft.Node') -> Callable[[], None]:
+    """Reserve the node for one backup; return the function that ends the reservation.
+
+    A node has one backup at a time, because each one is a capture of the whole state. Raises
+    `Overloaded` during another one.
+    """
+    if node in _busy_nodes:
+        raise Overloaded('this node is sending another backup: retry later, or use another one')
+    _busy_nodes.add(node)
+    return lambda: _busy_nodes.discard(node)
