@@ -1,6 +1,5 @@
 """`Backend`: the one interface between a handle and its node or connection."""
 
-import re
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any, Literal, Protocol
 
@@ -47,9 +46,3 @@ class Backend(Protocol):
 
     async def find_protocol_version(self) -> int:
         """Return the active protocol version, as far as the node that gets the calls knows."""
-
-
-def protocol_version_of(in_use: str) -> int:
-    """Return the protocol version that `NodeStatus.in_use` names. The first one reports none."""
-    found = re.match(r'consensual ([0-9]+)', in_use)
-    return 1 if found is None else int(found[1])

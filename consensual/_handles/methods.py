@@ -58,8 +58,11 @@ class DecoratedMethod(Protocol):
     def condition_key(self, text: str) -> Hashable:
         """Return a value that is equal for packed arguments whose conditions are always equal."""
 
-    def find_unknown(self, text: str, refusal: str) -> FieldKey | None:
-        """Return the field for which an older node has refused packed arguments, if any."""
+    def find_field_at(self, text: str, path: JsonPath) -> FieldKey | None:
+        """Return the field at a place in packed arguments, if any; see `UnknownField`."""
+
+    def find_field_in_message(self, text: str, refusal: str) -> FieldKey | None:
+        """Return the field for which a node before release 5 has refused them, if any."""
 
     def leave_out(self, text: str, fields: Collection[FieldKey]) -> str:
         """Return packed arguments without these fields. Raises `NotInUse` if one is in use."""

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from typing import Any
 
-from consensual._handles.backend import Consistency, protocol_version_of
+from consensual._handles.backend import Consistency
 from consensual._handles.locks.strategy import PREFIX
 from consensual.objects.preparation import Preparation
 from consensual.raft import Node
@@ -64,4 +64,4 @@ class NodeBackend:
 
     async def find_protocol_version(self) -> int:
         """Return the active protocol version."""
-        return protocol_version_of(self.node.status.in_use)
+        return self.node.status.protocol_version

@@ -14,7 +14,7 @@ from warnings import warn
 import msgspec
 from msgspec.structs import astuple
 
-from consensual._handles.methods import FieldKey, Target
+from consensual._handles.methods import FieldKey, JsonPath, Target, UnknownField
 from consensual._parts import MARK, TypeArguments, is_generic, substitute, type_hints
 from consensual.objects.codec.arguments import Arguments, add_flag
 from consensual.objects.codec.canonical import SCALARS
@@ -23,12 +23,12 @@ from consensual.objects.codec.inspection import seal
 from consensual.objects.codec.rules import CURRENT, LEGACY, PLAIN_RESULTS, Rules
 from consensual.objects.exceptions import DeclaredExceptions, Raises
 from consensual.objects.parts import ReplicatedPart
+from consensual.objects.upgrades.legacy_refusals import find_field_in_message
 from consensual.objects.upgrades.older_nodes import ArgumentFields
 from consensual.raft import Lease
 from consensual.raft.errors import InvalidParameters, NodeStopped, ProcessorFailed
 from consensual.raft.handlers import current_handler
 from consensual.raft.parameters import CheckedText
-from consensual.raft.records import PROTOCOL_4
 
 _NOT_AWAITED = frozenset(
     f'__{name}__'
@@ -285,7 +285,7 @@ class Method:
         if self._has_type_variables:  # outside of a cluster, the holder's annotation is not known
             return {name: deepcopy(value) for name, value in values.items()}
         packer, call = self.packer, current_handler.get()
-        is_old_entry = call is not None and call.is_active and PROTOCOL_4 not in call.changes
+        is_old_entry = call is not None and call.is_active and call.protocol_version < 4
         rules = LEGACY if is_old_entry else CURRENT
         try:
             text = packer.encode(packer.type(**values), rules, is_complete=True)
@@ -325,9 +325,13 @@ class Method:
     def _fields(self) -> ArgumentFields:
         return ArgumentFields(self.packer)
 
-    def find_unknown(self, text: str, refusal: str) -> FieldKey | None:
-        """See `ArgumentFields.find_unknown`."""
-        return self._fields.find_unknown(text, refusal)
+    def find_field_at(self, text: str, path: JsonPath) -> FieldKey | None:
+        """See `ArgumentFields.find_at`."""
+        return self._fields.find_at(text, path)
+
+    def find_field_in_message(self, text: str, refusal: str) -> FieldKey | None:
+        """See `legacy_refusals`."""
+        return find_field_in_message(self._fields, text, refusal)
 
     def leave_out(self, text: str, fields: Collection[FieldKey]) -> str:
         """See `ArgumentFields.leave_out`."""
@@ -335,16 +339,25 @@ class Method:
 
     def decode(self, text: str | bytes) -> msgspec.Struct:
         """Return the arguments of a new query. Raises `ValueError` if they do not fit."""
-        return self.packer.decode(text)
+        try:
+            return self.packer.decode(text)
+        except ValueError as error:
+            self._raise_if_unknown_field(text, error)
+            raise
 
     def validate(self, text: str, rules: Rules = CURRENT) -> None:
         """Raise `ValueError` if new arguments do not fit, or if a hook of a class rejects them."""
         try:
             self.packer.check(text, rules)
-        except ValueError:
+        except ValueError as error:
+            self._raise_if_unknown_field(text, error)
             raise
         except Exception as error:  # msgspec converts only `TypeError` and `ValueError`
             raise ValueError(repr(error)) from error
+
+    def _raise_if_unknown_field(self, text: str | bytes, refusal: ValueError) -> None:
+        if path := self._fields.find_unknown(text):
+            raise UnknownField(str(refusal), path) from refusal
 
     def bind(
         self, root: object, path: str = '', find_rules: Callable[[], Rules] = lambda: CURRENT

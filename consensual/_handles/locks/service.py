@@ -224,12 +224,13 @@ async def _has_key_value_store(backend: Backend) -> bool:
 async def _is_query_of_lock(backend: Backend, prefix: str, query: str) -> bool:
     """Return whether a query rejects empty parameters as that of `Lock` does.
 
-    Only the text of the error identifies it behind a user's wrapper, and on earlier releases.
+    Only its refusal identifies it behind a user's wrapper. Names would not do: a user's own
+    machine may have the same, and clients of all releases must come to the same choice.
     """
     try:
         await _ask(backend, prefix + query)
     except InvalidParameters as error:
-        return str(error).startswith(f'{query} takes {{name}}: ')
+        return error.built_in_signature == (query, 'name')
     except (UnknownQuery, ProcessorFailed):
         pass
     return False

@@ -1,6 +1,6 @@
 """One connection from a client to a node, which carries batches of concurrent calls.
 
-See `protocol` for the messages, and `client` for what happens to calls whose connection is
+See `protocol` for the messages, and `dispatcher` for what happens to calls whose connection is
 lost.
 """
 

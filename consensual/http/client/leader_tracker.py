@@ -1,7 +1,7 @@
 """Keeps a client connected: to the leader if it is reachable, otherwise to another node.
 
 A seed is a node whose URL the user has given to the client. A connection is silent if it is open,
-but nothing has arrived for a while: see `connection`. See `client` for the calls.
+but nothing has arrived for a while: see `connection`. See `dispatcher` for the calls.
 """
 
 from asyncio import Event, Task, get_running_loop, timeout, wait
@@ -57,7 +57,7 @@ class LeaderTracker:
     on_connection_change: called when the connection has changed, or is lost.
     random: the source of random delays, and of the order in which the seeds are tried.
 
-    The client sets two attributes:
+    The dispatcher sets two attributes:
     cluster: the id of the only cluster whose nodes are used; empty allows any. A seed may have
         moved to another cluster, to which commands must not be sent.
     ended_session: the number of the client's session, or 0. Set before `run` is cancelled, which

@@ -21,7 +21,7 @@ from consensual._net.framing import InvalidFrame
 from consensual.http.client.errors import ResultTooLarge
 from consensual.raft import errors
 from consensual.raft.calls.bulk import MAX_LENGTH as ROUND_LENGTH
-from consensual.raft.errors import ConsensualError
+from consensual.raft.errors import ConsensualError, InvalidParameters
 from consensual.raft.handlers import declared_in, processor_failed
 from consensual.raft.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
 
@@ -51,7 +51,7 @@ RESPONSE_LIMIT = 5 * RESULT_LIMIT  # a character takes up to 4 bytes
 CALL_LIMIT, SIZE_LIMIT = 4096, 16 << 20
 """Largest number of concurrent calls on one connection, and of characters of their parameters.
 
-A client uses at most half of both; see `client`.
+A client uses at most half of both; see `calls`.
 """
 
 
@@ -174,10 +174,12 @@ class FailureDetails(Struct, frozen=True, gc=False, omit_defaults=True):
 
     is_result_too_large: see `ResultTooLarge`. Clients before release 5 do not have that class.
     unknown_field: see `UnknownField.path`; empty for any other failure.
+    built_in_signature: see `InvalidParameters`. It tells a client which kind of lock a cluster has.
     """
 
     is_result_too_large: bool = False
     unknown_field: tuple[str | int, ...] = ()
+    built_in_signature: tuple[str, ...] = ()
 
 
 class Failure(Struct, array_like=True, frozen=True, gc=False, tag=1):
@@ -269,7 +271,11 @@ def failure_of(number: int, error: Exception) -> Failure:
     # `str` of an application's error can fail, and its text may not be encodable.
     text = describe_error(error, lambda error: str(error) or repr(error))
     cause = error.__cause__
-    details = FailureDetails(is_too_large, cause.path if isinstance(cause, UnknownField) else ())
+    details = FailureDetails(
+        is_result_too_large=is_too_large,
+        unknown_field=cause.path if isinstance(cause, UnknownField) else (),
+        built_in_signature=error.built_in_signature if isinstance(error, InvalidParameters) else (),
+    )
     return Failure(number, kind, text[:TEXT_LIMIT], declared_in(error), details)
 
 
@@ -280,19 +286,27 @@ def error_of(failure: Failure) -> ConsensualError:
     """
     if failure.declared:
         return processor_failed(failure.text, failure.declared)
-    if _is_result_too_large(failure):
+    details = failure.details or _read_legacy_details(failure)
+    if details.is_result_too_large:
         return ResultTooLarge(failure.text)
     kind: Any = getattr(errors, failure.kind, None)
     if isinstance(kind, type) and issubclass(kind, ConsensualError):
         error: ConsensualError = kind(failure.text)
+        if isinstance(error, InvalidParameters):
+            error.built_in_signature = details.built_in_signature
         return error
     return ConsensualError(f'{failure.kind}: {failure.text}')
 
 
-def _is_result_too_large(failure: Failure) -> bool:
-    if failure.details is None:  # a node before release 5 has only its text
-        is_plain = failure.kind == ConsensualError.__name__
-        return is_plain and failure.text.startswith(
-            'the call succeeded, but its result is too large'
-        )
-    return failure.details.is_result_too_large
+def _read_legacy_details(failure: Failure) -> FailureDetails:
+    """Return what a node before release 5 says only in its text. Clients of then read it, too.
+
+    An unknown field depends on the types of the call; see `objects.upgrades.legacy_refusals`.
+    """
+    if failure.kind == ConsensualError.__name__:
+        start = 'the call succeeded, but its result is too large'
+        return FailureDetails(is_result_too_large=failure.text.startswith(start))
+    for query in 'grant', 'holder':
+        if failure.text.startswith(f'{query} takes {{name}}: '):
+            return FailureDetails(built_in_signature=(query, 'name'))
+    return FailureDetails()

@@ -6,9 +6,17 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from consensual._handles.methods import DecoratedMethod, FieldKey
-from consensual.http.client.protocol import Execute, ExecuteRound, Query, Request, Watch
+from consensual.http.client.protocol import (
+    Execute,
+    ExecuteRound,
+    Failure,
+    Query,
+    Request,
+    Watch,
+    error_of,
+)
 from consensual.raft.calls.waiting import CONDITIONAL
-from consensual.raft.errors import ConsensualError, InvalidParameters, NotInUse
+from consensual.raft.errors import ConsensualError, NotInUse
 
 
 class UnknownFields:
@@ -47,13 +55,15 @@ class UnknownFields:
                 return method.leave_out(text, self._fields[method])
         return text
 
-    def learn(
-        self, number: int, name: str, text: str, refusal: InvalidParameters
-    ) -> ConsensualError | None:
+    def learn(self, name: str, text: str, failure: Failure) -> ConsensualError | None:
         """Return the error for the caller of a refused request; None to send the call again."""
+        refusal = error_of(failure)
         method = self._methods.get(name.removesuffix(CONDITIONAL))
+        if method is None:
+            return refusal
         try:
-            if method is None or (field := method.find_unknown(text, str(refusal))) is None:
+            field = self._find_field(method, text, failure)
+            if field is None:
                 return refusal
             fields = self._fields.setdefault(method, {})
             last_number = fields.setdefault(field, self._last_number)
@@ -65,4 +75,15 @@ class UnknownFields:
             )
         except Exception:  # noqa: BLE001 - JSON that does not fit here either, or code of the user
             return refusal
-        return None if number <= last_number else refusal
+        return None if failure.number <= last_number else refusal
+
+    def _find_field(self, method: DecoratedMethod, text: str, failure: Failure) -> FieldKey | None:
+        if failure.details is None:  # the node is of a release before 5
+            return method.find_field_in_message(text, failure.text)
+        if not failure.details.unknown_field:
+            return None
+        # The path leads through the text as it was sent.
+        known = self._fields.get(method, {})
+        left_out = [field for field, last_number in known.items() if last_number < failure.number]
+        sent = method.leave_out(text, left_out) if left_out else text
+        return method.find_field_at(sent, failure.details.unknown_field)

@@ -4,18 +4,20 @@ A client sends all defaults, because its own may differ from those of a node. An
 a field that it does not know, and names it. The client then leaves out that field, and no other.
 That keeps the meaning of the call: a field that an upgrade adds has a constant default.
 
-Released nodes name the field only in the text of their error. So these texts are a part of the
-protocol of clients.
+The node reports the path of the field in the JSON of the arguments (`find_unknown`), and the client
+looks up which of its fields is there (`find_at`). For nodes before release 5, see
+`legacy_refusals`.
 """
 
-import re
-from collections.abc import Collection, Iterator
-from typing import Any
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
+from itertools import repeat
+from typing import Any, cast
 
 from msgspec import json
 from msgspec.structs import replace
 
-from consensual._handles.methods import FieldKey
+from consensual._handles.methods import FieldKey, JsonPath
 from consensual.objects.codec.arguments import EXACT, Arguments, split_flag
 from consensual.objects.codec.rules import CURRENT, LEGACY
 from consensual.objects.upgrades.schema import Description
@@ -23,25 +25,24 @@ from consensual.raft.errors import NotInUse
 from consensual.raft.schema.downgrade import Downgrader, Unused
 from consensual.raft.schema.types import MARKS, Record, Schema
 
-_UNKNOWN_FIELD = (
-    re.compile(r'unknown field `(?P<name>[^`]+)`'),
-    re.compile(r'the field (?:.*\.)?(?P<name>[^.]+) is stored, but missing'),
-)
-_LONG_ARRAY = re.compile(r'Expected `array` of length (?:[0-9]+ to )?(?P<length>[0-9]+)')
-_PLACE = re.compile(r'arguments of [\w.]+: ([^ ]+): |at `\$(.*)`|field (\S+)\.')
-
-_FLAG: FieldKey = -1, EXACT
+FLAG: FieldKey = -1, EXACT
 """What a node before protocol version 4 lacks. All marks go with it; see `codec.arguments`."""
+
+_Occurrence = tuple[JsonPath, int, Any]
+"""A record in the arguments: its place, the position of its type in the schema, and its JSON."""
 
 
 class ArgumentFields:
-    """The fields in the arguments of one method, at any depth."""
+    """The fields in the arguments of one method, at any depth.
+
+    type, schema: describe the arguments; see `raft.schema.types`.
+    """
 
     def __init__(self, packer: Arguments) -> None:
         description = Description()
         self._packer = packer
-        self._type = description.describe(packer.type)
-        self._schema = Schema({}, types=tuple(description.types))
+        self.type = description.describe(packer.type)
+        self.schema = Schema({}, types=tuple(description.types))
         self._downgraders: dict[frozenset[FieldKey], Downgrader] = {}
 
     def leave_out(self, text: str, fields: Collection[FieldKey]) -> str:
@@ -51,14 +52,14 @@ class ArgumentFields:
         if the text does not fit to the method.
         """
         rules = CURRENT
-        if _FLAG in fields:
+        if FLAG in fields:
             text, rules = self._without_marks(text), LEGACY
             if len(fields) == 1:
                 return text
         complete = json.decode(self._packer.describe(self._packer.restore(text, rules), rules))
-        downgrader = self._downgrader(frozenset(fields) - {_FLAG})
+        downgrader = self._downgrader(frozenset(fields) - {FLAG})
         try:
-            fitted = downgrader.narrow(complete, self._type, self._type)
+            fitted = downgrader.narrow(complete, self.type, self.type)
         except Unused as error:
             raise NotInUse(f'the parameter {".".join(error.path)!r}') from None
         return json.encode(fitted).decode()
@@ -72,61 +73,102 @@ class ArgumentFields:
     def _downgrader(self, fields: frozenset[FieldKey]) -> Downgrader:
         if fields not in self._downgraders:
             unknown = {each for field in fields for each in self._with_followers(field)}
-            older = replace(self._schema, types=self._schema.types_without(unknown))
-            self._downgraders[fields] = Downgrader(self._schema, older, is_strict=True)
+            older = replace(self.schema, types=self.schema.types_without(unknown))
+            self._downgraders[fields] = Downgrader(self.schema, older, is_strict=True)
         return self._downgraders[fields]
 
     def _with_followers(self, field: FieldKey) -> list[FieldKey]:
         """Return the field, and in an array those after it, which were added no earlier."""
         position, name = field
-        record = self._records_in(position)[position]
+        record = self._record(position)
         names = [each.name for each in record.fields] if record.is_array else [name]
         return [(position, each) for each in names[names.index(name) :]]
 
-    def find_unknown(self, text: str, refusal: str) -> FieldKey | None:
-        """Return the field for which a node has refused these arguments; None if there is none."""
-        if split_flag(text)[1] and _names_in(refusal) & {EXACT, MARKS}:
-            return _FLAG
-        named = [key for key in self._find_named(refusal) if self._occurs(key, text)]
-        if len(named) > 1:
-            records = self._records_at(refusal)
-            named = [key for key in named if key[0] in records]
-        return named[0] if len(named) == 1 else None
+    def find_unknown(self, text: str | bytes) -> JsonPath:
+        """Return the place of a field that these types lack; () if the arguments have none."""
+        with suppress(ValueError, RecursionError):  # the text comes from any caller
+            for place, position, value in self._find_records(text):
+                record = self._record(position)
+                known = {*_names_by_key(record), *_reserved_keys(record)}
+                for key in range(len(value)) if record.is_array else value:
+                    if key not in known:
+                        return (*place, key)
+        return ()
 
-    def _find_named(self, refusal: str) -> Iterator[FieldKey]:
-        names = _names_in(refusal)
-        array = _LONG_ARRAY.search(refusal)
-        for position, record in enumerate(self._schema.types):
-            if not isinstance(record, Record):
-                continue
-            for count, field in enumerate(record.fields):
-                is_first_unknown = array is not None and count == int(array['length'])
-                if is_first_unknown if record.is_array else field.name in names:
-                    yield position, field.name
+    def find_at(self, text: str, path: JsonPath) -> FieldKey | None:
+        """Return the field at a place in the arguments; None if no field is there."""
+        for place, position, _ in self._find_records(text):
+            if place == path[:-1]:
+                name = _names_by_key(self._record(position)).get(path[-1])
+                return None if name is None else (position, name)
+        return None
 
-    def _occurs(self, field: FieldKey, text: str) -> bool:
-        try:
-            return self.leave_out(text, [field]) != self.leave_out(text, [])
-        except NotInUse:
-            return True
+    def _record(self, position: int) -> Record:
+        return cast(Record, self.schema.types[position])
 
-    def _records_at(self, refusal: str) -> dict[int, Record]:
-        """Return the records at the place that an error names. It can have keys of dicts, too."""
-        place = ' '.join(part for parts in _PLACE.findall(refusal) for part in parts)
-        records = self._records_in(self._type)
-        for step in re.findall(r'[\w$]+', place.replace('model__set', '$set')):
-            types = [it.type for each in records.values() for it in each.fields if it.name == step]
-            records = self._records_in(tuple(types)) or records
-        return records
+    def _find_records(self, text: str | bytes) -> Iterator[_Occurrence]:
+        arguments, _ = split_flag(text)
+        return self._walk(json.decode(arguments), self.type, ())
 
-    def _records_in(self, type_: Any) -> dict[int, Record]:
-        """Return the outermost records in a type, by position."""
-        if isinstance(type_, tuple):
-            return {key: it for each in type_ for key, it in self._records_in(each).items()}
-        if isinstance(type_, int) and isinstance(record := self._schema.types[type_], Record):
-            return {type_: record}
-        return {}
+    def _walk(self, value: Any, type_: Any, place: JsonPath) -> Iterator[_Occurrence]:
+        """Yield the records in a JSON value, the outer ones first. Skip what does not fit."""
+        match type_, value:
+            case ('limited', inner, _), _:
+                yield from self._walk(value, inner, place)
+            case ('union', *members), dict() | list():
+                for member in self._find_readers(members, value):
+                    yield from self._walk(value, member, place)
+            case _:
+                if isinstance(type_, int) and self._has_shape(type_, value):
+                    yield place, type_, value
+                for key, inner in self._find_items(value, type_):
+                    if isinstance(value[key], dict | list):
+                        yield from self._walk(value[key], inner, (*place, key))
+
+    def _find_items(self, value: Any, type_: Any) -> Iterable[tuple[str | int, Any]]:
+        """Return the key and the type of each item of a record or container."""
+        match type_, value:
+            case int(), _ if self._has_shape(type_, value):
+                record = self._record(type_)
+                keys = range(len(value)) if record.is_array else value
+                fields = zip(_names_by_key(record), record.fields, strict=True)
+                return [(key, field.type) for key, field in fields if key in keys]
+            case ('tuple', *types), list():
+                return enumerate(types[: len(value)])
+            case ('dict', _, int() | tuple() as inner), dict():
+                return zip(value, repeat(inner))
+            case (_, int() | tuple() as inner), list():
+                return enumerate(repeat(inner, len(value)))
+        return ()
+
+    def _has_shape(self, position: int, value: object) -> bool:
+        record = self.schema.types[position]
+        return isinstance(record, Record) and isinstance(value, list if record.is_array else dict)
+
+    def _find_readers(self, members: list[Any], value: Any) -> Iterator[Any]:
+        """Yield the members of a union, except for the records whose tag the value lacks."""
+        for member in members:
+            is_record = isinstance(member, int) and self._has_shape(member, value)
+            if not is_record or _has_tag(self._record(member), value):
+                yield member
 
 
-def _names_in(refusal: str) -> set[str]:
-    return {found['name'] for each in _UNKNOWN_FIELD if (found := each.search(refusal))}
+def _names_by_key(record: Record) -> dict[str | int, str]:
+    """Return the names of the fields by their keys in JSON. In an array, a tag comes first."""
+    names = [field.name for field in record.fields]
+    if record.is_array:
+        return dict(enumerate(names, start=0 if record.tag is None else 1))
+    return {name: name for name in names}
+
+
+def _reserved_keys(record: Record) -> JsonPath:
+    if record.tag is None:
+        return (MARKS,)
+    return MARKS, 0 if record.is_array else record.tag[0]
+
+
+def _has_tag(record: Record, value: Any) -> bool:
+    if record.tag is None:
+        return True
+    name, tag = record.tag
+    return bool(value[:1] == [tag] if record.is_array else value.get(name) == tag)

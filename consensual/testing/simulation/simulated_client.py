@@ -15,8 +15,11 @@ from consensual._handles.methods import DecoratedMethod
 from consensual._net.access import Access
 from consensual._net.backpressure import TOTAL_LIMIT, Backpressure
 from consensual._net.framing import Connection
-from consensual.http.client.client import Client, Kind, PendingCall
+from consensual.http.client.calls import PendingCall
+from consensual.http.client.client import Client
 from consensual.http.client.connection import ClientConnection
+from consensual.http.client.errors import ResultTooLarge
+from consensual.http.client.protocol import Response
 from consensual.http.client.server import ClientServer
 from consensual.http.client.unknown_fields import UnknownFields
 from consensual.raft import parameters as codec
@@ -64,7 +67,8 @@ class SimulatedClient(Client):
         random = world.random(f'client {name} {self.lives}')
         super().__init__([node.url for node in nodes.values()], timeout=timeout, random=random)
         self._world, self._nodes = world, nodes
-        self._unknown_fields = _ObservedFields(self._method_caller.methods, world)
+        self._call_dispatcher.unknown_fields = _ObservedFields(self._method_caller.methods, world)
+        self._call_dispatcher.on_start = self._observe
         self._start_again = partial(SimulatedClient, world, nodes, name, main, timeout)
         self._process = Process(  # type: ignore[abstract]  # abstract only in typeshed
             world.timeline,
@@ -142,10 +146,10 @@ class SimulatedClient(Client):
     def _make_name(self) -> str:
         return f'{self._random.getrandbits(128):032x}'
 
-    async def _connect(self, url: URL) -> ClientConnection:
-        connection = _SimulatedConnection(
-            url, self._handle_response, self._handle_connection_update
-        )
+    async def _connect(
+        self, url: URL, on_response: Callable[[Response], None], on_update: Callable[[], None]
+    ) -> ClientConnection:
+        connection = _SimulatedConnection(url, on_response, on_update)
         connection.dial = partial(self._dial, self._nodes[url.authority])
         await connection.open(None, {})
         return connection
@@ -169,16 +173,12 @@ class SimulatedClient(Client):
 
     # what the simulation observes
 
-    def _start_call(
-        self, kind: Kind, name: str, text: str, timeout: float, **options: Any
-    ) -> PendingCall:
-        call = super()._start_call(kind, name, text, timeout, **options)
-        if kind == 'command':
+    def _observe(self, call: PendingCall) -> None:
+        if call.kind == 'command':
             self._count(call)
-        is_of_test = call.round is None and not name.startswith('@')
-        if kind in ('command', 'linearizable query') and is_of_test:
+        is_of_test = call.round is None and not call.name.startswith('@')
+        if call.kind in ('command', 'linearizable query') and is_of_test:
             self._record(call)
-        return call
 
     def _count(self, call: PendingCall) -> None:
         """Let the checker see that each command is applied at most once, and never if refused."""
@@ -189,8 +189,8 @@ class SimulatedClient(Client):
 
         def check(future: 'Future[Any]') -> None:
             error = None if future.cancelled() else future.exception()
-            # A plain `ConsensualError` says that the result of an applied command cannot be sent.
-            if error is not None and type(error) is not ConsensualError:
+            # These two say that the result of an applied command cannot be sent.
+            if error is not None and type(error) not in (ResultTooLarge, ConsensualError):
                 finished = 0 if call.round is None else len(call.round.outcomes)
                 check_unfinished(checker, keys[finished:], error)
 

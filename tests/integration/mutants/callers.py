@@ -49,8 +49,8 @@ CALLERS = (
     Mutant(
         'client_resends_under_a_new_number',
         Edit(
-            '../http/client/client.py',
-            'self._waiting.put_back(call for call in lost if not call.future.done())',
+            '../http/client/dispatcher.py',
+            'self._unsent.put_back(call for call in lost if not call.future.done())',
             'for call in lost: call.session = None; self._submit(call)',
         ),
         'a command keeps its number when it is sent again (thesis §6.3)',

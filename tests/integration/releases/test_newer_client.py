@@ -57,7 +57,7 @@ class Post:
         return size.width * scale
 
 
-@pytest.fixture(scope='module', params=['4b12062a', 'present'])
+@pytest.fixture(scope='module', params=['4b12062a', 'cd2ade7b', 'present'])
 def url(request, tmp_path_factory):
     url, folder = free_url(), tmp_path_factory.mktemp('code')
     code = code_in(ROOT) if request.param == 'present' else code_of(request.param, folder)
@@ -104,7 +104,7 @@ async def test_call_that_uses_an_addition_gets_not_in_use(url):
 
 
 async def test_time_zone_becomes_an_offset_for_an_older_node(url, request):
-    zone = 'Europe/Berlin' if request.node.callspec.id == 'present' else 'UTC+01:00'
+    zone = 'UTC+01:00' if request.node.callspec.id == '4b12062a' else 'Europe/Berlin'
     repeated = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo('Europe/Berlin'))
     async with Client([url], timeout=50) as client:
         post = client.object(earlier.Post)

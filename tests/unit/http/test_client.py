@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from consensual.http.client.client import Client, ClientClosed, PendingCall
+from consensual.http.client import Client, ClientClosed
+from consensual.http.client.calls import PendingCall
 from consensual.http.client.protocol import LARGE_TEXT, MESSAGE_LENGTH
 from consensual.raft.errors import (
     ConsensualError,
@@ -206,7 +207,7 @@ async def test_node_that_shuts_down_counts_as_a_missing_leader(
 ) -> None:
     """`NodeStopped` would end a watch, although the node may be started again."""
     monkeypatch.setattr(
-        'consensual.http.client.client.RETRY_DELAY', 60
+        'consensual.http.client.dispatcher.RETRY_DELAY', 60
     )  # no time for another attempt
     async with ServedCluster(1) as cluster, Client(cluster.seeds, timeout=60) as client:
         (member,) = cluster.members
