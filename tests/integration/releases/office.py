@@ -15,20 +15,29 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, fields, is_dataclass
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import PurePosixPath
 from types import FrameType
 from typing import Any
+from zlib import crc32
+from zoneinfo import ZoneInfo
 
 from pydantic import BaseModel
 
-from consensual import Cluster, Lease, command, context, on_lease_end
+from consensual import Cluster, Lease, ProcessorFailed, command, context, direct, on_lease_end
 from consensual.collections import Barrier, Counter, Dict, Group, List, Queue, Semaphore, Set
+from consensual.raft import RELEASE
 
 HOUR = 3600.0
 """Leases and timers last for hours, so they end only when the step `go_on` moves the clock."""
+
+QUOTA = 2_000_000
+"""Reached by two large jobs. The first one makes the snapshot a streamed one."""
+
+TIMES = {'last_token', 'since', 'failed_at', 'ready_since'}
+"""Fields with a time or a log position, which differ between two runs of the step `go_on`."""
 
 trail: list[Any] = []
 """The state at each `mark` that this process has applied. A wrong step may leave no other trace."""
@@ -86,6 +95,18 @@ class Office:
     archive: Archive = field(default_factory=Archive)
     rung: list[Event] = field(default_factory=list)
     seats: dict[Lease, str] = field(default_factory=dict)
+    tasks: Queue[str] = field(default_factory=Queue)
+    dates: list[datetime] = field(default_factory=list)
+
+    @(command(raises=KeyError) if RELEASE >= 4 else command)
+    def book(self, day: datetime) -> None:
+        if day in self.dates:
+            raise KeyError(day.year)
+        self.dates.append(day)
+
+    @command
+    def force(self, size: int) -> None:
+        direct(self.tasks.put)('x' * size)
 
     @command
     def mark(self) -> None:
@@ -130,7 +151,30 @@ def describe(value: Any) -> Any:
         return [[repr(key), describe(item)] for key, item in value.items()]
     if type(value) is list:
         return [*map(describe, value)]
+    if type(value) is str and len(value) > 1000:
+        return crc32(value.encode())
     return repr(value)
+
+
+def without_times(value: Any) -> Any:
+    """Return a result of `describe` without the `TIMES`."""
+    if isinstance(value, dict):
+        return {name: without_times(it) for name, it in value.items() if name not in TIMES}
+    return [*map(without_times, value)] if isinstance(value, list) else value
+
+
+async def run_task(name: str) -> Any:
+    if name == 'running':
+        await asyncio.Event().wait()
+    if name in ('swept', 'failed', 'backed off'):
+        raise KeyError(name)
+    return {name: [1, 1.0, None, 'ł']}
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(120):
+        while not condition():  # noqa: ASYNC110 - a watch would be one of the things under test
+            await asyncio.sleep(0.01)
 
 
 class Loop(asyncio.SelectorEventLoop):
@@ -155,6 +199,8 @@ class Steps:
         await office.store(collections.deque(range(5)), IPv4Address('127.0.0.1'), anything)
         await self._use_containers()
         await self._use_queue()
+        if RELEASE >= 4:
+            await self._use_release_4()
         async with self._cluster.lease(ttl=HOUR) as lease:
             await self._take_everything(lease, 'gone')
         await self._mark(office.permits.resize(7))
@@ -170,6 +216,12 @@ class Steps:
         office = self._office
         await self._mark(office.remind(3, Refund(9), 'replaced'), office.forget('cancelled'))
         await self._mark(office.jobs.put('urgent', priority=-1), self._fail())
+        if RELEASE >= 4:
+            await self._mark(office.force(1_000_000))
+            with suppress(ProcessorFailed):  # beyond the quota, it fails in the log
+                await office.force(1)
+            assert 'x' not in [job.item for job in office.tasks.jobs.values()]
+            await self._mark(office.tasks.cancel(office.tasks.last_id))
 
     async def list_names(self) -> dict[str, list[str]]:
         """Run `write`; return the parameters of the parts' methods that ran, and their classes."""
@@ -196,6 +248,9 @@ class Steps:
         await self._cluster.node.ensure_linearizable()
         return {'state': describe(self._office), 'is locked': await self._is_locked()}
 
+    async def replicas(self) -> list[str]:
+        return [*map(str, getattr(self._cluster.node.status, 'replicas', ()))]
+
     async def trail(self) -> Any:
         await self._cluster.node.ensure_linearizable()
         return [*trail]
@@ -211,7 +266,7 @@ class Steps:
                 async with queue.receive(ttl=HOUR) as job:
                     deliveries.append(repr((job.id, job.attempt, job.item)))
         await self._pass_time(lambda: not (office.jobs.taken or office.branch.jobs.taken))
-        return {'deliveries': deliveries, **await self.look()}
+        return {'deliveries': deliveries, **without_times(await self.look())}
 
     async def _mark(self, *calls: Awaitable[object]) -> None:
         for call in calls:
@@ -244,6 +299,42 @@ class Steps:
         for queue in jobs, self._office.branch.jobs:
             await self._mark(*(queue.put(it, priority=n % 3) for n, it in enumerate(EVENTS * 2)))
 
+    async def _use_release_4(self) -> None:
+        office = self._office
+        tasks = office.tasks
+        twice = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo('Europe/Berlin'))
+        await self._mark(office.book(twice))
+        with suppress(KeyError):  # the session keeps the declared exception
+            await office.book(twice)
+        await asyncio.gather(office.meeting.wait(ttl=HOUR), office.meeting.wait(ttl=HOUR))
+        await self._mark(tasks.configure(max_size=40, max_attempts=7, retry_delay=0.25))
+        await self._mark(self._work('expired', keep=0.01))
+        await until(lambda: not tasks.consensual_ledger.kept)
+        await self._mark(self._work('swept'), tasks.drop_all_failed(), self._work('failed'))
+        await self._mark(self._work('kept', keep=100 * HOUR), self._work('expires', keep=HOUR))
+        await self._mark(self._work('backed off', attempts=2), self._work('running'))
+        await self._mark(tasks.cancel(await tasks.put('cancelled', keep=100 * HOUR)))
+        await self._mark(tasks.put('ready', key='k'), tasks.put('duplicate', key='k'))
+        await until(lambda: str(QUOTA) in str(self._cluster.node.inspect()))
+        await self._mark(office.force(1_100_000))
+        peers = [self._cluster.node.url]
+        await self._hold(Cluster('memory://r', peers=peers, state=Office(), data=None, voter=False))
+
+    async def _work(self, name: str, *, attempts: int = 1, **options: float) -> None:
+        """Put a task, and let a worker make one attempt. That of 'running' never ends."""
+        from consensual.collections import Retry  # noqa: PLC0415 - release 3 lacks it
+
+        tasks = self._office.tasks
+        number = await tasks.put(name, key=name, **options)
+        retry = Retry(50 * HOUR, max_delay=99 * HOUR, attempts=attempts)
+        stop = asyncio.Event()
+        self._worker = asyncio.create_task(tasks.work(run_task, retry=retry, ttl=HOUR, stop=stop))
+        await until(lambda: number not in tasks.jobs or tasks.jobs[number].attempts)
+        if name != 'running':
+            await until(lambda: not any(tasks.taken.values()))
+            stop.set()
+            await self._worker
+
     async def _fail(self) -> None:
         async with self._cluster.lease(ttl=HOUR) as lease:
             await self._office.jobs.claim(lease)
@@ -272,7 +363,8 @@ class Steps:
 
 async def main(directory: str, *names: str) -> None:
     url = 'memory://a'
-    cluster = Cluster(url, peers=[url], state=Office(), data=directory, timeout=600)
+    options = {'quota': QUOTA} if RELEASE >= 4 else {}
+    cluster = Cluster(url, peers=[url], state=Office(), data=directory, timeout=600, **options)
     async with cluster, AsyncExitStack() as held:
         steps = Steps(cluster, held)
         json.dump({name: await getattr(steps, name)() for name in names}, sys.stdout)

@@ -18,7 +18,7 @@ from tests.integration.releases.inventory import read_releases
 
 COMMITS = {n: it['commit'] for n, it in read_releases().items() if n >= 3 and 'commit' in it}
 FORMS = {'log': ('write', 'write_more'), 'snapshot': ('write', 'snapshot', 'write_more')}
-READING = 'trail', 'look', 'go_on'
+READING = 'replicas', 'trail', 'look', 'go_on'
 
 
 class Written(NamedTuple):
