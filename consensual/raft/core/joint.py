@@ -15,6 +15,7 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from consensual.raft.core import replication
+from consensual.raft.core.commitment import has_committed_in_own_term
 from consensual.raft.core.configuration import Configuration, Member, NodeId
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.log import Reconfiguration
@@ -81,6 +82,17 @@ def append_change(state: State, leader: Leader, change: Reconfiguration) -> None
         progress.awaited_commit = state.latest_configuration.index
     if is_new:
         state.log_message(INFO, f'{state.id} appended {_describe(change.configuration)}')
+
+
+def is_between_changes(state: State, leader: Leader) -> bool:
+    """Return whether the leader may append a configuration of its own accord (§6)."""
+    return (
+        state.is_open
+        and not state.configuration.is_joint
+        and state.latest_configuration.index <= state.commit_index
+        and has_committed_in_own_term(state, leader)
+        and state.me in state.configuration.voters
+    )
 
 
 def begin_change(

@@ -293,24 +293,47 @@ def _promote_learners(state: State, leader: Leader) -> bool:
     """Append C_old,new with the learners that have caught up as voters.
 
     Each of these learners replaces the voter with the same id, if any: that voter lost its data.
-
-    A learner has caught up when a round of replication took less than an election timeout
-    (thesis §4.2.1). The leader waits for other learners whose round has just started, so that nodes
-    that are attached together become voters together. Otherwise, a cluster that grows from 3 to 5
-    voters would have 4 for a while, which tolerate no more failures than 3.
     """
-    learners = [leader.peers[member.incarnation] for member in state.configuration.learners]
-    if not learners:
+    old = state.configuration
+    if not old.learners:
         return False
-    # A round ends when the learner has all entries that the log had at its start. The next
-    # one replicates what was appended meanwhile. Example: 10000 entries in 60 s, then 500 in 3 s,
-    # then 20 in 0.1 s; with an election timeout of 0.5 s, the learner has now caught up.
+    learners = [leader.peers[member.incarnation] for member in old.learners]
     for progress in learners:
-        if progress.round is None or progress.match_index < progress.round.target:
-            continue
-        if state.now - progress.round.started_at < state.settings.election_timeout:
-            progress.is_caught_up = True
-        progress.round = CatchUpRound(state.log.last_index, state.now)
+        _advance_round(state, progress)
+    ready = _find_ready(state, leader, learners)
+    if not ready:
+        return False
+    ready_ids = [member.id for member in ready]
+    if state.latest_configuration.change.peers_to_join.keys() - {member.id for member in ready}:
+        return False  # all nodes of a new cluster become voters in one change; see `bootstrap`
+    voters = tuple(member for member in old.voters if member.id not in ready_ids)
+    learners_left = tuple(member for member in old.learners if member not in ready)
+    new = Configuration(voters + tuple(ready), (), learners_left, old.replicas)
+    joint.begin_change(state, leader, new, f'promotion of {", ".join(ready_ids)}')
+    return True
+
+
+def _advance_round(state: State, progress: Progress) -> None:
+    """Begin a learner's next round of replication, if it has all entries of the current one.
+
+    Each round replicates what was appended during the one before. The learner has caught up when a
+    round took less than an election timeout (thesis §4.2.1). Example: 10000 entries in 60 s, then
+    500 in 3 s, then 20 in 0.1 s; with an election timeout of 0.5 s, the learner has now caught up.
+    """
+    if progress.round is None or progress.match_index < progress.round.target:
+        return
+    if state.now - progress.round.started_at < state.settings.election_timeout:
+        progress.is_caught_up = True
+    progress.round = CatchUpRound(state.log.last_index, state.now)
+
+
+def _find_ready(state: State, leader: Leader, learners: list[Progress]) -> list[Member]:
+    """Return the learners that can become voters now.
+
+    The leader waits for other learners whose round has just started, so that nodes that are
+    attached together become voters together. Otherwise, a cluster that grows from 3 to 5 voters
+    would have 4 for a while, which tolerate no more failures than 3.
+    """
     since = state.now - state.settings.election_timeout
     present = [
         progress
@@ -318,22 +341,11 @@ def _promote_learners(state: State, leader: Leader) -> bool:
         if progress.last_reply_at > since and not _runs_with_old_data(leader, progress)
     ]
     if any(progress.is_caught_up and not progress.has_replied for progress in present):
-        return False  # the leader was stalled: wait for replies, as these learners may have crashed
-    ready = [progress.member for progress in present if progress.is_caught_up]
-    if state.latest_configuration.change.peers_to_join.keys() - {member.id for member in ready}:
-        return False  # all nodes of a new cluster become voters in one change; see `bootstrap`
-    if not ready or any(
-        progress.round is not None and progress.round.started_at > since
-        for progress in present
-        if not progress.is_caught_up
-    ):
-        return False
-    old, ready_ids = state.configuration, [member.id for member in ready]
-    voters = tuple(member for member in old.voters if member.id not in ready_ids)
-    learners_left = tuple(member for member in old.learners if member not in ready)
-    new = Configuration(voters + tuple(ready), (), learners_left, old.replicas)
-    joint.begin_change(state, leader, new, f'promotion of {", ".join(ready_ids)}')
-    return True
+        return []  # the leader was stalled: wait for replies, as these learners may have crashed
+    open_rounds = [progress.round for progress in present if not progress.is_caught_up]
+    if any(each is not None and each.started_at > since for each in open_rounds):
+        return []
+    return [progress.member for progress in present if progress.is_caught_up]
 
 
 def _runs_with_old_data(leader: Leader, progress: Progress) -> bool:

@@ -4,6 +4,7 @@ See `joint` for joint consensus, `learners` and `replicas` for new nodes, and `d
 removed node does.
 """
 
+from collections.abc import Iterator
 from math import inf
 
 from consensual.raft.core import (
@@ -17,7 +18,7 @@ from consensual.raft.core import (
     transfer,
 )
 from consensual.raft.core.commitment import has_committed_in_own_term
-from consensual.raft.core.configuration import Configuration, NodeId
+from consensual.raft.core.configuration import Address, Configuration, Member, NodeId
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.messages import Accepted, ChangeMembership, Reason, Refused
 from consensual.raft.core.quorum import has_quorum
@@ -303,30 +304,12 @@ def remove_silent_voter(state: State, leader: Leader) -> None:
     settings, configuration = state.settings, state.configuration
     if not settings.remove_after or len(configuration.voters) <= settings.expected_voters:
         return
-    if (
-        not state.is_open
-        or configuration.is_joint
-        or state.latest_configuration.index > state.commit_index
-        or not has_committed_in_own_term(state, leader)
-        or state.me not in configuration.voters
-        or leader.detachment is not None
-        or leader.transfer is not None
-        or replication.has_stalled(state, leader)  # replies may still be unread
-    ):
+    is_busy = leader.detachment is not None or leader.transfer is not None
+    if is_busy or not joint.is_between_changes(state, leader):
         return
-    returning = {member.id for member in configuration.learners}  # they have lost their data
-    silent = [
-        progress
-        for progress in leader.peers.values()
-        if progress.member in configuration.voters
-        and progress.member.id not in returning
-        and state.now - progress.silent_since >= settings.remove_after
-        # After a stall of the leader, every peer gets an election timeout to reply.
-        and state.now - progress.last_reply_at >= settings.election_timeout
-    ]
-    if not silent:
+    node_id = _find_silent_voter(state, leader)
+    if node_id is None:
         return
-    node_id = min(silent, key=lambda progress: progress.silent_since).member.id
     if _would_stop(state, leader, configuration.without([node_id])):
         return
     state.warn(
@@ -336,6 +319,23 @@ def remove_silent_voter(state: State, leader: Leader) -> None:
     index, deadline = state.log.last_index, state.now + 2 * settings.election_timeout
     request = f'removal of the silent voter {node_id} after entry {index}'
     leader.detachment = PendingDetachment(request, [node_id], index, deadline, is_automatic=True)
+
+
+def _find_silent_voter(state: State, leader: Leader) -> NodeId | None:
+    """Return the voter that has been silent for longest, if that exceeds `remove_after`."""
+    if replication.has_stalled(state, leader):  # replies may still be unread
+        return None
+    settings = state.settings
+    returning = {member.id for member in state.configuration.learners}  # they have lost their data
+    for progress in sorted(leader.peers.values(), key=lambda progress: progress.silent_since):
+        if progress.member not in state.configuration.voters or progress.member.id in returning:
+            continue
+        is_overdue = state.now - progress.silent_since >= settings.remove_after
+        # After a stall of the leader, every peer gets an election timeout to reply.
+        had_time_to_reply = state.now - progress.last_reply_at >= settings.election_timeout
+        if is_overdue and had_time_to_reply:
+            return progress.member.id
+    return None
 
 
 # The leader completes every change, also one that an earlier leader started.
@@ -458,26 +458,27 @@ def peer_urls(state: State) -> dict[NodeId, str]:
     For a leader, that includes new nodes that are not in the log yet, and removed nodes that do not
     know of their removal yet.
     """
-    if not state.is_attached:
-        if not bootstrap.is_discovering(state):
-            return {}
-        peers = {address.id: address.url for address in bootstrap.contacts(state)}
-        if (leader := state.discovery.leader) is not None:
-            peers[leader.id] = leader.url
-        return {node_id: url for node_id, url in peers.items() if node_id != state.id}
-    urls = {
-        member.id: member.url
-        for entry in (state.committed_configuration, state.latest_configuration)
-        for member in entry.configuration.members
-    }
-    missing = state.latest_configuration.change.peers_to_join.values()
-    urls |= {address.id: address.url for address in missing}
-    urls |= {peer.id: peer.url for peer in prevote.unknown_peers(state)}
-    if isinstance(state.role, Leader):
-        urls |= {peer.member.id: peer.member.url for peer in state.role.peers.values()}
-        for attachment in state.role.joining.values():
-            urls |= {address.id: address.url for address in attachment.addresses.values()}
-        if state.role.attachment is not None:
-            addresses = state.role.attachment.addresses.values()
-            urls |= {address.id: address.url for address in addresses}
-    return urls
+    if state.is_attached:
+        return {node.id: node.url for node in _peers_of_member(state)}
+    if not bootstrap.is_discovering(state):
+        return {}
+    nodes: list[Address | Member] = [*bootstrap.contacts(state)]
+    if state.discovery.leader is not None:
+        nodes.append(state.discovery.leader)
+    return {node.id: node.url for node in nodes if node.id != state.id}
+
+
+def _peers_of_member(state: State) -> Iterator[Address | Member]:
+    yield from state.committed_configuration.configuration.members
+    yield from state.configuration.members
+    yield from state.latest_configuration.change.peers_to_join.values()
+    yield from prevote.unknown_peers(state)
+    leader = state.role
+    if not isinstance(leader, Leader):
+        return
+    for progress in leader.peers.values():
+        yield progress.member
+    for attachment in leader.joining.values():
+        yield from attachment.addresses.values()
+    if leader.attachment is not None:
+        yield from leader.attachment.addresses.values()

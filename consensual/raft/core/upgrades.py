@@ -10,7 +10,6 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from consensual.raft.core import joint, replication
-from consensual.raft.core.commitment import has_committed_in_own_term
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.effects import INFO
 from consensual.raft.core.events import MemberProgram, ProgramsReported
@@ -27,28 +26,15 @@ REQUEST = 'upgrade'
 
 
 def handle_reports(state: State, event: ProgramsReported) -> None:
-    """Activate a version if all members understand it, and if it is due.
-
-    The reports count only for the configuration for which they were collected: a member that was
-    added since may have an earlier version. So may a node that is about to be added. A removed
-    leader upgrades nothing, because its own version may lack what the members' versions have.
-    """
-    leader, latest = state.role, state.latest_configuration
-    if (
-        not isinstance(leader, Leader)
-        or not state.is_open
-        or not latest.configuration.is_voter(state.me)
-        or (leader.attachment is not None and leader.attachment.identified)
-        or latest.index != event.configuration_index
-        or latest.index > state.commit_index
-        or latest.configuration.is_joint
-        or not has_committed_in_own_term(state, leader)
-        or any(member.incarnation not in event.reports for member in _awaited(state, leader))
-    ):
+    """Activate a version if all members understand it, and if it is due."""
+    leader = state.role
+    if not isinstance(leader, Leader) or not _are_conclusive(state, leader, event):
         return
+    latest = state.latest_configuration
     ignored = {member.incarnation for member in _ignored(state, leader)}
     reports = [report for key, report in event.reports.items() if key not in ignored]
-    (request, requested), leader.upgrade = leader.upgrade or (REQUEST, None), None
+    request, requested = leader.upgrade or (REQUEST, None)
+    leader.upgrade = None
     proposal = requested or state.settings.program or Program()
     version = choose_version(latest.change.program, reports, requested, proposal.environment)
     if requested is not None and version != requested:
@@ -62,6 +48,22 @@ def handle_reports(state: State, event: ProgramsReported) -> None:
         state.log_message(INFO, f'{state.id} brings a program into use: {describe(version)}')
         change = replace(latest.change, request=request, failure='', program=version)
         joint.append_change(state, leader, change)
+
+
+def _are_conclusive(state: State, leader: Leader, event: ProgramsReported) -> bool:
+    """Return whether the leader may decide by these reports.
+
+    They count only for the configuration for which they were collected: a member that was added
+    since may have an earlier version. So may a node that is about to be added. A removed leader
+    upgrades nothing, because its own version may lack what the members' versions have.
+    """
+    if not joint.is_between_changes(state, leader):
+        return False
+    if state.latest_configuration.index != event.configuration_index:
+        return False
+    if leader.attachment is not None and leader.attachment.identified:
+        return False
+    return all(member.incarnation in event.reports for member in _awaited(state, leader))
 
 
 def _ignored(state: State, leader: Leader) -> tuple[Member, ...]:

@@ -10,7 +10,7 @@ from yarl import URL
 
 from consensual import __version__
 from consensual.raft.core import bootstrap
-from consensual.raft.core.configuration import Member
+from consensual.raft.core.configuration import Configuration, Member
 from consensual.raft.core.roles import RoleName
 from consensual.raft.core.state import State
 from consensual.raft.core.upgrades import describe
@@ -130,44 +130,51 @@ def make_status(
     obstacles = bootstrap.find_obstacles(state)
     if applier.is_suspect and state.is_attached:
         obstacles = [*obstacles, SUSPECT]
-    leader = state.leader
-    leader_url = None
-    if leader == state.id:
-        leader_url = url
-    elif leader is not None and (member := state.configuration.find(leader)) is not None:
-        leader_url = URL(member.url)
-    configuration, incoming = state.configuration, state.incoming_snapshot
-    share = None
-    if incoming is not None and incoming.term == state.current_term:  # not from a former leader
-        share = incoming.received / max(1, incoming.first.size)
-    is_member = state.is_attached
+    # A detached node still has the configuration of its former cluster.
+    configuration = state.configuration if state.is_attached else Configuration()
     replicas = tuple(it for it in configuration.replicas if it not in configuration.outgoing)
     return NodeStatus(
-        url,
-        node_id,
-        state.role.name,
-        state.current_term,
-        leader_url,
-        state.cluster_id or None,
-        _urls(configuration.all_voters) if is_member else (),
-        _urls(configuration.learners) if is_member else (),
-        configuration.is_stable or not is_member,  # nothing changes for a detached node
-        last,
-        commit,
-        applied_count,
-        snapshot,
-        failure_text,
-        state.awaits_readmission,
-        tuple(obstacles),
-        share,
+        url=url,
+        id=node_id,
+        role=state.role.name,
+        term=state.current_term,
+        leader=_leader_url(state, url),
+        cluster_id=state.cluster_id or None,
+        voters=_urls(configuration.all_voters),
+        learners=_urls(configuration.learners),
+        stable=configuration.is_stable,
+        last_index=last,
+        commit_index=commit,
+        applied_index=applied_count,
+        snapshot_index=snapshot,
+        failure=failure_text,
+        awaits_readmission=state.awaits_readmission,
+        obstacles=tuple(obstacles),
+        snapshot_progress=_snapshot_progress(state),
         in_use=describe(state.committed_configuration.change.program),
         differing=differing,
         last_count=last,
         commit_count=commit,
         applied_count=applied_count,
         snapshot_failure=applier.captures.snapshot_failure,
-        replicas=_urls(replicas) if is_member else (),
+        replicas=_urls(replicas),
     )
+
+
+def _leader_url(state: State, own_url: URL) -> URL | None:
+    if state.leader is None:
+        return None
+    if state.leader == state.id:
+        return own_url
+    member = state.configuration.find(state.leader)
+    return None if member is None else URL(member.url)
+
+
+def _snapshot_progress(state: State) -> float | None:
+    incoming = state.incoming_snapshot
+    if incoming is None or incoming.term != state.current_term:  # it is from a former leader
+        return None
+    return incoming.received / max(1, incoming.first.size)
 
 
 def count_up_to(index: int, state: State) -> int:

@@ -14,8 +14,8 @@ IN_USE = (
         'silent_members_do_not_count',
         Edit(
             UPGRADES,
-            '        or any(member.incarnation not in event.reports for',
-            '        or not any(member.incarnation in event.reports for',
+            'return all(member.incarnation in event.reports for',
+            'return any(member.incarnation in event.reports for',
         ),
         'nothing comes into use until all members have answered (docs/design.md §4)',
         0,
@@ -23,7 +23,7 @@ IN_USE = (
     ),
     Mutant(
         'answers_count_for_later_configurations',
-        Edit(UPGRADES, '        or latest.index != event.configuration_index', '        or False'),
+        Edit(UPGRADES, 'state.latest_configuration.index != event.configuration_index', 'False'),
         'a member that was added since may have an earlier program (docs/design.md §4)',
         0,
         killed_by=(
@@ -33,11 +33,7 @@ IN_USE = (
     ),
     Mutant(
         'new_nodes_do_not_count',
-        Edit(
-            UPGRADES,
-            '        or (leader.attachment is not None and leader.attachment.identified)',
-            '        or False',
-        ),
+        Edit(UPGRADES, 'leader.attachment is not None and leader.attachment.identified', 'False'),
         'a node that is about to be added may have an earlier program (docs/design.md §4)',
         0,
         killed_by=(
@@ -47,11 +43,7 @@ IN_USE = (
     ),
     Mutant(
         'removed_leader_brings_into_use',
-        Edit(
-            UPGRADES,
-            '        or not latest.configuration.is_voter(state.me)',
-            '        or False',
-        ),
+        Edit('core/joint.py', 'and state.me in state.configuration.voters', 'and True'),
         'a leader understands what comes into use, also while it is being removed (design §4)',
         0,
         killed_by=(TEST, 'test_removed_leader_brings_nothing_into_use'),

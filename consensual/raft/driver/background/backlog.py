@@ -103,36 +103,45 @@ class BacklogReporter:
         While a cluster forms, `core.bootstrap` reports what the nodes wait for.
         """
         state = self._runtime.state
-        had_leader, self._had_leader = self._had_leader, state.leader is not None
+        has_leader = state.leader is not None
+        is_still_leaderless = not has_leader and not self._had_leader
+        self._had_leader = has_leader
         is_overdue = self._runtime.loop.time() - self._started_at >= QUIET_START
-        if self._had_leader or (self._is_starting and is_overdue):
-            self._silent, self._is_starting = set(), False
-        if self._had_leader or had_leader or not (state.is_attached and state.is_open):
-            return
+        if has_leader or (self._is_starting and is_overdue):
+            self._silent = set()
+            self._is_starting = False
+        if is_still_leaderless and state.is_attached and state.is_open:
+            self._probe_voters()
+
+    def _probe_voters(self) -> None:
+        state = self._runtime.state
         others = [member for member in state.configuration.all_voters if member != state.me]
-        replies_left, replying = len(others), {state.me}
+        awaited = {*others}
+        replying = {state.me}
 
         def handle_reply(member: Member, _: Request, reply: Reply | None) -> None:
-            nonlocal replies_left
-            replies_left -= 1
+            awaited.discard(member)
             if reply is not None:
                 replying.add(member)
-            if replies_left or state.leader is not None or has_quorum(state.voter_groups, replying):
+            if awaited or state.leader is not None or has_quorum(state.voter_groups, replying):
                 return
-            silent = {it.id for it in others if it not in replying}
-            if self._is_starting:
-                if not self._silent:
-                    self._logger.warning('%s waits for %s', state.id, ', '.join(sorted(silent)))
-            elif silent != self._silent:
-                obstacles = '; '.join(
-                    f'{node_id} does not reply{reason_for_silence(state, node_id)}'
-                    for node_id in sorted(silent)
-                )
-                self._logger.warning('%s waits for the other nodes: %s', state.id, obstacles)
-            self._silent = silent
+            self._warn_of_silence({it.id for it in others if it not in replying})
 
         for member in others:
             self._runtime.send_to_member(member, GetReport, partial(handle_reply, member))
+
+    def _warn_of_silence(self, silent: set[str]) -> None:
+        state = self._runtime.state
+        if self._is_starting:
+            if not self._silent:
+                self._logger.warning('%s waits for %s', state.id, ', '.join(sorted(silent)))
+        elif silent != self._silent:
+            obstacles = '; '.join(
+                f'{node_id} does not reply{reason_for_silence(state, node_id)}'
+                for node_id in sorted(silent)
+            )
+            self._logger.warning('%s waits for the other nodes: %s', state.id, obstacles)
+        self._silent = silent
 
     def _measure(self) -> tuple[str, float, float]:
         """Return a format string for the present work, the amount that is done, and the total."""
