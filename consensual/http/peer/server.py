@@ -14,10 +14,10 @@ from yarl import URL
 
 from consensual import raft
 from consensual._net.access import Access
-from consensual._net.backpressure import Backpressure
 from consensual._net.framing import FAILURE, REPLY, Connection, close_all
 from consensual._net.limits import PEER_PATH
 from consensual._net.messages import error_response
+from consensual._net.route_limits import RouteLimits
 from consensual._net.upgrade import check_upgrade, serve_connection
 from consensual.http.peer.handshake import NODE_HEADER, HandshakeServer
 from consensual.http.peer.sender import MESSAGE_LIMIT, SILENCE_LIMIT, UNSENT_LIMIT
@@ -51,9 +51,9 @@ class PeerServer:
         node: Endpoint,
         access: Access,
         handshake: HandshakeServer,
-        limits: Backpressure | None = None,
+        limits: RouteLimits | None = None,
     ) -> None:
-        self._limits = Backpressure() if limits is None else limits
+        self._limits = RouteLimits() if limits is None else limits
         self._node = node
         self._access = access
         self._handshake = handshake
@@ -108,7 +108,7 @@ class PeerServer:
 class _Calls:
     """The connection of another node, and its messages that have no reply yet."""
 
-    def __init__(self, node: Endpoint, peer: URL, limits: Backpressure) -> None:
+    def __init__(self, node: Endpoint, peer: URL, limits: RouteLimits) -> None:
         self._refusals = limits.refusals
         self._node = node
         self._receive_directly = node.receive_directly if isinstance(node, DirectEndpoint) else None
