@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from consensual.http import BlockingClient as BlockingClient
     from consensual.http import Client as Client
     from consensual.http.client import ClientClosed as ClientClosed
+    from consensual.http.client.errors import ResultTooLarge
     from consensual.machines import QuotaExceeded
     from consensual.objects import (
         BlockingCluster,
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
         PreparedCommand,
         Problem,
     )
+    from consensual.raft.calls.retries import is_temporary, retry_temporary
     from consensual.raft.errors import (
         AlreadyMember,
         AttachFailed,
@@ -142,6 +144,8 @@ __all__ = [
     'estimate_size',
     'within_quota',
     'with_strict_result',
+    'is_temporary',
+    'retry_temporary',
     # Errors.
     'AlreadyMember',
     'AttachFailed',
@@ -171,6 +175,7 @@ __all__ = [
     'ProgramOutdated',
     'QuotaExceeded',
     'ReceiverUnavailable',
+    'ResultTooLarge',
     'SessionLost',
     'SnapshotFailed',
     'SnapshotUnsupported',
@@ -205,6 +210,7 @@ if not TYPE_CHECKING:
             'ClientClosed': 'consensual.http.client',
             'Context': 'consensual.raft.interfaces',
             'QuotaExceeded': 'consensual.machines',
+            'ResultTooLarge': 'consensual.http.client.errors',
             'Cluster': 'consensual.objects.cluster',
             'Conversion': 'consensual.objects.codec.conversions',
             'Lease': 'consensual.raft.interfaces',
@@ -228,5 +234,7 @@ if not TYPE_CHECKING:
             'estimate_size': 'consensual.objects.quota',
             'within_quota': 'consensual.objects.quota',
             'with_strict_result': 'consensual.objects.decorators',
+            'is_temporary': 'consensual.raft.calls.retries',
+            'retry_temporary': 'consensual.raft.calls.retries',
         },
     )

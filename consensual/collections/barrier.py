@@ -13,8 +13,8 @@ from consensual import (
     direct,
     on_lease_end,
     query,
+    retry_temporary,
 )
-from consensual.collections.holding import insist
 
 
 @dataclass
@@ -51,7 +51,7 @@ class Barrier:
         async with asyncio.timeout(timeout):
             while True:
                 async with cluster.lease(ttl=ttl) as lease:
-                    if await insist(cluster.find_protocol_version) < 4:
+                    if await retry_temporary(cluster.find_protocol_version) < 4:
                         return await _wait_without_roll_call(self, lease)
                     try:
                         roll_call = await self.enter_round(lease)
@@ -128,13 +128,13 @@ class Barrier:
 
 async def _answer_roll_calls(barrier: Barrier, lease: Lease, roll_call: int) -> int:
     while True:
-        roll_call = await insist(partial(barrier.await_roll_call, roll_call))
-        number = await insist(partial(barrier.answer_roll_call, lease, roll_call))
+        roll_call = await retry_temporary(partial(barrier.await_roll_call, roll_call))
+        number = await retry_temporary(partial(barrier.answer_roll_call, lease, roll_call))
         if number is not None:
             return number
 
 
 async def _wait_without_roll_call(barrier: Barrier, lease: Lease) -> int:
-    number = await insist(partial(barrier.arrive, lease))
-    await insist(partial(barrier.await_round, number))
+    number = await retry_temporary(partial(barrier.arrive, lease))
+    await retry_temporary(partial(barrier.await_round, number))
     return number

@@ -6,14 +6,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import TypeVar
 
 from consensual import (
-    ClusterError,
     LeadershipLost,
     Lease,
     LeaseLost,
     NoLeader,
-    NotInUse,
     OutcomeUnknown,
-    TooManyWaiting,
     cluster_of,
 )
 
@@ -21,9 +18,6 @@ T = TypeVar('T')
 
 OPENING_TIME = 5.0
 """Seconds that it may take to open a lease, however short the timeout is."""
-
-RETRY_DELAY = 0.1
-"""Seconds until `insist` sends a command again."""
 
 
 @asynccontextmanager
@@ -41,7 +35,8 @@ async def hold(
     Raises `TimeoutError` if nothing was taken in time.
     """
     clock = asyncio.get_running_loop().time
-    deadline, has_begun = clock() + (timeout or 0), False
+    deadline = clock() + (timeout or 0)
+    has_begun = False
 
     def find_remaining() -> float | None:
         return None if timeout is None else max(0, deadline - clock())
@@ -66,17 +61,3 @@ async def hold(
                 raise
             if isinstance(error, TimeoutError) or find_remaining() == 0:
                 raise TimeoutError(f'nothing was taken within {timeout:g} s') from error
-
-
-async def insist(call: Callable[[], Awaitable[T]]) -> T:
-    """Repeat a call until it is applied. Use it under a lease, whose loss ends the attempts.
-
-    call: must do no harm if it is applied twice.
-    """
-    while True:
-        try:
-            return await call()
-        except (NotInUse, TooManyWaiting):  # the lease would be renewed for ever meanwhile
-            raise
-        except (ClusterError, OutcomeUnknown):
-            await asyncio.sleep(RETRY_DELAY)

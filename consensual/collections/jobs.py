@@ -109,14 +109,15 @@ def check_seconds(name: str, seconds: float) -> None:
 
 
 Assignment = tuple[T, int, int, int, bool]
-"""The fields of a `Delivery`, and whether the queue keeps the result of the job."""
+"""A job on its way to a worker, which names the fields: see `worker.sources.HeldJob`."""
 
 
 @dataclass(frozen=True)
 class Outcome:
     """How a delivery has ended. 'returned' and 'unreadable' do not count as attempts.
 
-    kind: 'hopeless' is a failure after which there is no further attempt.
+    kind: 'hopeless' is a failure after which there is no further attempt. 'returned': the worker
+        stops. 'unreadable': the worker's classes are too old for the item.
     delay: seconds until the next attempt, in place of those of `retry`.
     """
 
@@ -125,6 +126,14 @@ class Outcome:
     error: str = ''
     retry: Retry | None = None
     delay: float | None = None
+
+
+DONE = Outcome('done')
+RETURNED = Outcome('returned')
+UNREADABLE = Outcome('unreadable')
+
+LEASE_ENDED = 'its lease has ended: the worker died or was cut off, or left take() by an exception'
+"""The error of an attempt that has lost its lease."""
 
 
 @dataclass(slots=True)

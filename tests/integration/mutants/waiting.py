@@ -7,7 +7,7 @@ SCHEDULED: that scenario's faults are too short to show them often, so a test ki
 from tests.integration.mutants.mutant import Edit, Mutant
 
 QUEUE, SEMAPHORE, WATCHES = (
-    '../collections/queue.py',
+    '../collections/deliveries.py',
     '../collections/semaphore.py',
     'driver/requests/watches.py',
 )
@@ -15,7 +15,11 @@ QUEUE, SEMAPHORE, WATCHES = (
 WAITING = (
     Mutant(
         'end_of_a_lease_drops_its_job',
-        Edit(QUEUE, 'self.__offer_again(number, delay)', 'del self.jobs[number]'),
+        Edit(
+            '../collections/lifecycle.py',
+            'offer_again(queue, number, delay)',
+            'del queue.jobs[number]',
+        ),
         'a job comes back unless it was finished',
         100,
         breaks='no_job_is_lost',
@@ -24,8 +28,8 @@ WAITING = (
         'end_of_a_lease_frees_the_jobs_of_another',
         Edit(
             QUEUE,
-            'for number in self.taken.pop(lease, ()):',
-            'for number in self.taken.pop(min([lease, *self.taken]), ()):',
+            'for number in queue.taken.pop(lease, ()):',
+            'for number in queue.taken.pop(min([lease, *queue.taken]), ()):',
         ),
         'a job comes back only when its own lease ends',
         100,

@@ -83,6 +83,7 @@ def test_new_meaning_is_found_unless_it_waits_for_its_protocol_version(
 ) -> None:
     head = 'def take_back(self, lease: Lease) -> None:'
     changed = f"""{head}
+        from consensual import context
         if {not has_version} or 'consensual {RELEASE}' in context().changes:
             for number in self.taken.get(lease, ()):
                 self.jobs[number].priority += 1"""

@@ -15,16 +15,26 @@ def test_no_rule_is_broken(seed):
 
 
 BUGS = {
-    'no_job_is_lost': ('self.__offer_again(number, 0)', "self.__remove(number, 'done')"),
+    'no_job_is_lost': (
+        'collections/deliveries.py',
+        'offer_again(queue, number, 0)',
+        "remove(queue, number, 'done')",
+    ),
     'no_job_is_held_twice': (
-        'for number in self.taken.pop(lease, ()):',
-        'for number in self.taken.pop(max([lease, *self.taken]), ()):',
+        'collections/deliveries.py',
+        'for number in queue.taken.pop(lease, ()):',
+        'for number in queue.taken.pop(max([lease, *queue.taken]), ()):',
     ),
     'no_job_runs_after_its_cancellation': (
-        "self.__remove(id, 'cancelled')",
+        'collections/queue.py',
+        'lifecycle.cancel(self, id)',
         'return True',
     ),
-    'a_key_has_one_job': ('job.attempts += 1', 'job.attempts += 1; self.__free_key(number)'),
+    'a_key_has_one_job': (
+        'collections/deliveries.py',
+        'job.attempts += 1',
+        'job.attempts += 1; lifecycle._free_key(queue, number)',
+    ),
 }
 
 SEARCH = """
@@ -37,6 +47,6 @@ print(any(sys.argv[2] in run_seed(seed)[0] for seed in range(1, 30)))
 @pytest.mark.long
 @pytest.mark.parametrize('rule', BUGS)
 def test_deliberate_bug_breaks_its_rule(rule, tmp_path):
-    code = copy_present(tmp_path, ('collections/queue.py', *BUGS[rule]))
+    code = copy_present(tmp_path, BUGS[rule])
     scenario = ROOT / 'tests/unit/simulation/queue_workers.py'
     assert run_with(code, '-c', SEARCH, scenario, rule).strip() == 'True'

@@ -1,0 +1,72 @@
+"""What a `Queue` tells about its jobs, in queries and metrics. Nothing here changes it."""
+
+from collections.abc import Iterator
+from heapq import nsmallest
+from typing import TYPE_CHECKING, TypeVar
+
+from consensual import Metric, Table
+from consensual.collections import results
+from consensual.collections.jobs import FailedJob, JobStatus, QueueSizes
+from consensual.collections.lifecycle import read_notes
+
+if TYPE_CHECKING:
+    from consensual.collections.queue import Queue
+
+T = TypeVar('T')
+
+
+def find_status(queue: 'Queue[T]', number: int) -> JobStatus:
+    """Return the status of the job with that id."""
+    job = queue.jobs.get(number) or queue.failed.get(number)
+    if job is None:
+        kept = results.find(queue, number)
+        return JobStatus('gone') if kept is None else kept.status
+    error = read_notes(queue, number).error
+    if number in queue.failed:
+        return JobStatus('failed', job.attempts, error)
+    if number in queue.delayed:
+        return JobStatus('delayed', job.attempts, error)
+    is_taken = job.attempts > 0 and any(number in held for held in queue.taken.values())
+    return JobStatus('taken' if is_taken else 'ready', job.attempts, error)
+
+
+def find_failed(queue: 'Queue[T]', after: int, limit: int) -> list[int]:
+    """Return a page of the ids of failed jobs."""
+    return nsmallest(limit, (number for number in queue.failed if number > after))
+
+
+def describe_failed(queue: 'Queue[T]', number: int) -> FailedJob[T]:
+    """Return a failed job with its last error."""
+    job = queue.failed[number]
+    notes = read_notes(queue, number)
+    return FailedJob(job.item, number, job.attempts, notes.error, notes.failed_at)
+
+
+def count_jobs(queue: 'Queue[T]') -> QueueSizes:
+    """Return the number of jobs in each state."""
+    ready = len(queue.ready) - queue.consensual_ledger.cancelled
+    delayed = len(queue.delayed)
+    taken = len(queue.jobs) - ready - delayed
+    return QueueSizes(ready, delayed, taken, len(queue.failed))
+
+
+def measure(queue: 'Queue[T]', now: float) -> Iterator[Metric | Table]:
+    """Yield what Prometheus and the dashboard show."""
+    ledger = queue.consensual_ledger
+    sizes = count_jobs(queue)
+    for state, count in vars(sizes).items():
+        labels = {'state': state}
+        yield Metric('queue_jobs', count, 'Jobs in the queue.', labels=labels, plot='Backlog')
+    yield Metric('queue_finished_total', ledger.finished, 'Finished jobs.', plot='Rate')
+    text = 'Failed attempts that are followed by another.'
+    yield Metric('queue_retried_total', ledger.retried, text, plot='Rate')
+    text = 'For how long the oldest ready job has been ready.'
+    yield Metric('queue_oldest_ready_seconds', ledger.find_age(sizes.ready, now), text)
+    yield Table('Failed jobs', ('id', 'attempts', 'failed', 'error'), _list_failures(queue, now))
+
+
+def _list_failures(queue: 'Queue[T]', now: float) -> Iterator[tuple[int, int, str, str]]:
+    for number in reversed(queue.failed):
+        job = describe_failed(queue, number)
+        age = '' if job.time is None else f'{now - job.time:.0f} s ago'
+        yield job.id, job.attempts, age, job.error

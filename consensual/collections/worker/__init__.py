@@ -1,0 +1,20 @@
+"""The side of `Queue.work` and `Queue.take` that runs in the caller's process.
+
+The modules, from the outside in::
+
+    options    the arguments of `work`
+    slots      `Worker` and its slots: take a job, run it, report, and stop
+    attempts   runs the handler for one job, and returns an `Outcome`
+    outcomes   what an exception of a handler means
+    sources    the commands by which a slot takes and reports jobs
+    legacy     the same for older nodes, and for subclasses with their own commands
+    single     one job, for `take`
+"""
+
+from consensual.collections.worker.attempts import current_delivery
+from consensual.collections.worker.options import Options
+from consensual.collections.worker.outcomes import FailJob, RetryJob
+from consensual.collections.worker.single import take_one
+from consensual.collections.worker.slots import Worker
+
+__all__ = ['FailJob', 'Options', 'RetryJob', 'Worker', 'current_delivery', 'take_one']

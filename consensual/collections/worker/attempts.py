@@ -1,0 +1,159 @@
+"""`Runner`: calls the handler of a slot, and turns what happens into an `Outcome`."""
+
+import asyncio
+import logging
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Executor, Future
+from contextlib import suppress
+from contextvars import ContextVar, copy_context
+from functools import partial
+from inspect import isawaitable, iscoroutine, iscoroutinefunction
+from queue import SimpleQueue
+from typing import Any, Generic, TypeVar
+
+from consensual.collections.jobs import DONE, RETURNED, Delivery, Outcome
+from consensual.collections.worker.options import Options
+from consensual.collections.worker.outcomes import outcome_of
+from consensual.collections.worker.sources import HeldJob
+
+T = TypeVar('T')
+
+logger = logging.getLogger('consensual')
+
+_delivery: ContextVar[Delivery[Any]] = ContextVar('delivery')
+
+
+def current_delivery() -> Delivery[Any]:
+    """Return the job of the handler that calls this. Raises `RuntimeError` outside of `work`."""
+    if (delivery := _delivery.get(None)) is None:
+        raise RuntimeError('current_delivery() can be called only by a handler of Queue.work')
+    return delivery
+
+
+class Runner(Generic[T]):
+    """Runs one attempt at a time: an async handler in the present task, a plain one in a thread.
+
+    is_interrupted: returns whether the slot has cancelled the attempt, which is no failure then.
+    """
+
+    def __init__(self, options: Options[T], is_interrupted: Callable[[], bool]) -> None:
+        handler = options.handler
+        self._options = options
+        self._is_interrupted = is_interrupted
+        self._is_async = iscoroutinefunction(handler) or iscoroutinefunction(type(handler).__call__)
+        self._loop = asyncio.get_running_loop()
+        self._thread = _Thread()
+
+    def close(self) -> None:
+        """Let the thread end."""
+        self._thread.shutdown()
+
+    async def run(self, job: HeldJob[T]) -> Outcome:
+        """Call the handler. Return `RETURNED` if it was interrupted."""
+        delivery = Delivery(job.item, job.id, job.attempt, job.token)
+        _delivery.set(delivery)
+        began_at = self._loop.time()
+        try:
+            if self._is_async:
+                result = self._options.handler(delivery.item)
+            else:
+                result, raised = await self._call_in_thread(delivery)
+                if raised is not None:
+                    return self._fail(delivery, raised)
+            if isawaitable(result):
+                result = await self._await(result, began_at)
+        except (Exception, asyncio.CancelledError) as error:
+            if not self._is_interrupted():
+                return self._fail(delivery, error)
+            if isinstance(error, Exception):
+                logger.warning('job %d failed after it was cancelled', delivery.id, exc_info=error)
+            return RETURNED
+        return Outcome('done', result) if job.keeps_result and result is not None else DONE
+
+    async def _await(self, call: Awaitable[object], began_at: float) -> object:
+        """Return the result, unless the handler was cancelled: it may have caught that."""
+        limit = self._options.time_limit
+        result = None
+        if self._is_interrupted() and iscoroutine(call):  # while a thread made it
+            call.close()
+        elif limit is None:
+            result = await call
+        else:
+            result = await _await_within(call, began_at, limit)
+        if self._is_interrupted():
+            raise asyncio.CancelledError
+        return result
+
+    async def _call_in_thread(self, delivery: Delivery[T]) -> tuple[object, BaseException | None]:
+        """Return the result and the exception of the handler. Nothing ends the wait for them."""
+        call = partial(copy_context().run, _catch, self._options.handler, delivery.item)
+        future = self._loop.run_in_executor(self._thread, call)
+        seconds = self._options.time_limit
+        while not future.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([future], timeout=seconds)
+            seconds = None
+            if not future.done():
+                logger.warning(
+                    'job %d should end now, but a thread cannot be stopped: waiting for it',
+                    delivery.id,
+                )
+        return future.result()
+
+    def _fail(self, delivery: Delivery[T], error: BaseException) -> Outcome:
+        outcome = outcome_of(error, self._options.retry)
+        text = 'attempt %d of job %d has failed: %s'
+        logger.warning(text, delivery.attempt, delivery.id, outcome.error, exc_info=error)
+        return outcome
+
+
+async def _await_within(call: Awaitable[object], began_at: float, limit: float) -> object:
+    """Return the result of a handler. Raises `TimeoutError` after its time limit."""
+    text = f'the job has exceeded its time limit of {limit:g} s'
+    try:
+        async with asyncio.timeout_at(began_at + limit) as timeout:
+            result = await call
+    except TimeoutError as error:
+        if timeout.expired():
+            raise TimeoutError(text) from error.__cause__
+        raise
+    if timeout.expired():  # the handler has caught the cancellation
+        raise TimeoutError(text)
+    return result
+
+
+def _catch(handler: Callable[[T], object], item: T) -> tuple[object, BaseException | None]:
+    try:
+        return handler(item), None
+    except BaseException as error:  # noqa: BLE001 - a future of asyncio refuses `StopIteration`
+        return None, error
+
+
+class _Thread(Executor):
+    """One thread for calls that raise nothing. It lasts, so handlers can keep connections in it.
+
+    `ThreadPoolExecutor` refuses calls once the main thread has ended, and keeps the process alive
+    after a second Ctrl-C, when nobody renews the lease of its job.
+    """
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._is_started = False
+
+    def submit(self, call: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        """Return the future of a call."""
+        if not self._is_started:
+            threading.Thread(target=self._run, name='consensual worker', daemon=True).start()
+            self._is_started = True
+        future = Future[T]()
+        self._calls.put(lambda: future.set_result(call(*args, **kwargs)))
+        return future
+
+    def shutdown(self, *_: object, **__: object) -> None:
+        """Let the thread end."""
+        self._calls.put(None)
+
+    def _run(self) -> None:
+        for call in iter(self._calls.get, None):
+            call()

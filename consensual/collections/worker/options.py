@@ -1,0 +1,90 @@
+"""The arguments of `Queue.work`, and its signal to stop."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from inspect import isasyncgenfunction, isgeneratorfunction, signature
+from typing import Generic, TypeVar
+
+from consensual.collections.jobs import Retry, check_seconds
+
+T = TypeVar('T')
+
+STOP_CHECK = 0.1
+"""Seconds between two looks at a `threading.Event`."""
+
+
+@dataclass(frozen=True)
+class Options(Generic[T]):
+    """The arguments of `Queue.work`. A wrong one must raise at once, and not fail every job."""
+
+    handler: Callable[[T], object]
+    concurrency: int
+    retry: Retry
+    time_limit: float | None
+    grace: float
+    ttl: float
+    stop: asyncio.Event | threading.Event | None
+
+    def __post_init__(self) -> None:
+        handler = self.handler
+        if isgeneratorfunction(handler) or isasyncgenfunction(handler):
+            raise TypeError(f'invalid handler {handler!r}: a generator would not run; remove yield')
+        try:
+            with suppress(ValueError):  # a builtin without a signature
+                signature(handler, follow_wrapped=False).bind(None)
+        except TypeError as error:
+            raise TypeError(
+                f'invalid handler {handler!r}: pass a function that takes the item ({error})'
+            ) from None
+        check_retry(self.retry)
+        if self.concurrency < 1:
+            raise ValueError(f'invalid concurrency {self.concurrency!r}: pass at least 1')
+        if self.time_limit is not None and not self.time_limit > 0:
+            raise ValueError(f'invalid time_limit {self.time_limit!r}: pass seconds, or None')
+        check_seconds('grace', self.grace)
+
+
+def check_retry(retry: object) -> None:
+    """Raise `TypeError` unless that is a policy."""
+    if not isinstance(retry, Retry):
+        raise TypeError(f'invalid retry {retry!r}: pass a policy, such as Retry(attempts=3)')
+
+
+class Stop:
+    """Whether a worker stops, by the caller's event or for another reason. That is for good."""
+
+    def __init__(self, event: asyncio.Event | threading.Event | None) -> None:
+        self._event = event
+        self._is_set = False
+        self._was_set = asyncio.Event()
+
+    @property
+    def is_set(self) -> bool:
+        """Whether no further job may start."""
+        if self._event is not None and self._event.is_set():
+            self.set()
+        return self._is_set
+
+    def set(self) -> None:
+        """Let no further job start."""
+        self._is_set = True
+        self._was_set.set()
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait for that time, or until `set`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._was_set.wait()
+
+    async def wait_for_event(self) -> None:
+        """Wait until the caller sets its event; for ever if it has none."""
+        event = self._event or asyncio.Event()
+        if isinstance(event, asyncio.Event):
+            await event.wait()
+            return
+        # A thread that waited for the event could not be ended if the worker stops otherwise.
+        while not self.is_set:  # noqa: ASYNC110
+            await asyncio.sleep(STOP_CHECK)

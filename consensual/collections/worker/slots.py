@@ -1,0 +1,244 @@
+"""`Worker`: one call of `Queue.work`.
+
+A worker has one *slot* for each job that it may run at a time. A slot has a lease of its own, so
+whenever it is unsure what it holds, it can start again without disturbing the others. The common
+case is the loop in `_Slot._take_jobs`.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable
+from math import inf
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from consensual import ClusterError, InvalidParameters, Lease, LeaseLost, OutcomeUnknown, cluster_of
+from consensual.collections.jobs import RETURNED, UNREADABLE, Outcome
+from consensual.collections.worker.attempts import Runner
+from consensual.collections.worker.legacy import Fallback
+from consensual.collections.worker.options import Options, Stop
+from consensual.collections.worker.outcomes import FailJob, outcome_of
+from consensual.collections.worker.sources import (
+    RELEASE_TIME,
+    ExchangeSource,
+    HeldJob,
+    JobSource,
+    Unreadable,
+    log_lost_report,
+    try_briefly,
+)
+
+if TYPE_CHECKING:
+    from consensual.collections.queue import Queue
+
+T = TypeVar('T')
+
+CLEANUP_TIME = 10.0
+"""Seconds after which a stop cancels a handler again."""
+
+PAUSE = 0.1
+"""Seconds before a slot starts again after an error."""
+
+logger = logging.getLogger('consensual')
+
+
+class Worker(Generic[T]):
+    """Starts and stops the slots, and has what they share."""
+
+    def __init__(self, queue: 'Queue[T]', options: Options[T]) -> None:
+        self.queue = queue
+        self.options = options
+        self.stop = Stop(options.stop)
+        self._source = ExchangeSource(queue, options.retry, self.stop)
+        self._fallback = Fallback(queue, options.retry, self.stop)
+        self._loop = asyncio.get_running_loop()
+        self._warned_at = -inf
+        self._cancellation: asyncio.CancelledError | None = None  # `run` raises it at its end
+
+    async def run(self) -> None:
+        """Work until a stop, or until a slot has an error that waiting cannot cure."""
+        slots = [_Slot(self) for _ in range(self.options.concurrency)]
+        waiting = asyncio.create_task(self.stop.wait_for_event())
+        tasks = [waiting, *(slot.start() for slot in slots)]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError as error:
+            self._cancellation = error
+        self.stop.set()
+        waiting.cancel()
+        await self._end_slots(slots, tasks)
+        errors = [task.exception() for task in tasks if not task.cancelled()]
+        for reason in self._cancellation, *errors:
+            if reason is not None:
+                raise reason
+
+    async def _end_slots(self, slots: list['_Slot[T]'], tasks: list[asyncio.Task[None]]) -> None:
+        """Give running jobs their time of grace. Then interrupt them until all tasks have ended."""
+        for slot in slots:
+            slot.stop_waiting()
+        seconds = self.options.grace
+        if busy := sum(slot.has_job for slot in slots):
+            logger.info('a worker stops, and waits up to %g s for %d running job(s)', seconds, busy)
+        while (
+            running := [task for task in tasks if not task.done()] or self._source.cancel_batches()
+        ):
+            try:
+                await asyncio.wait(running, timeout=seconds)
+            except asyncio.CancelledError as error:  # ends the time of grace
+                self._cancellation = error
+            seconds = CLEANUP_TIME
+            for slot in slots:
+                slot.interrupt()
+
+    async def find_source(self, lease: Lease) -> JobSource[T]:
+        """Return the commands with which a new lease takes its jobs."""
+        self._source.worker_id = self._source.worker_id or lease
+        return await self._fallback.find_source() or self._source
+
+    def warn(self, text: str, error: Exception) -> None:
+        """Log what all slots may meet at once, at most once a second."""
+        if self._loop.time() >= self._warned_at + 1:
+            self._warned_at = self._loop.time()
+            logger.warning(text, error)
+
+
+class _Slot(Generic[T]):
+    """Takes one job after another.
+
+    Each handler runs in a task of its own, so it cannot hide a cancellation from the slot, and
+    leaves no context variables to the next job.
+    """
+
+    _task: asyncio.Task[None]
+    _source: JobSource[T]  # that of the present lease
+
+    def __init__(self, worker: Worker[T]) -> None:
+        self._worker = worker
+        self._options = worker.options
+        self._stop = worker.stop
+        self._loop = asyncio.get_running_loop()
+        self._runner = Runner(worker.options, self._is_interrupted)
+        self._job: int | None = None  # the id, from the start of a job until it is reported
+        self._attempt: asyncio.Task[Outcome] | None = None
+        self._is_grace_over = False
+        self._limit: asyncio.Timeout | None = None  # see `_within_limit`
+
+    @property
+    def has_job(self) -> bool:
+        """Whether a job runs or is being reported."""
+        return self._job is not None
+
+    def start(self) -> asyncio.Task[None]:
+        """Return a task that ends after a stop."""
+        self._task = asyncio.create_task(self._run())
+        self._task.add_done_callback(lambda _: self._runner.close())
+        return self._task
+
+    def stop_waiting(self) -> None:
+        """End now, unless there is a job."""
+        if not self.has_job:
+            self._task.cancel()
+
+    def interrupt(self) -> None:
+        """Cancel the handler, or limit the time for its report: the time of grace is over."""
+        self._is_grace_over = True
+        if self._attempt is not None:
+            self._attempt.cancel()
+        elif self._limit is not None and self._limit.when() is None:
+            self._limit.reschedule(self._loop.time() + RELEASE_TIME)
+
+    def _is_interrupted(self) -> bool:
+        return self._is_grace_over or self._task.cancelling() > 0
+
+    async def _run(self) -> None:
+        """Work with one lease after another."""
+        cluster = cluster_of(self._worker.queue)
+        while not self._stop.is_set:
+            try:
+                async with cluster.lease(ttl=self._options.ttl) as lease:
+                    await self._use(lease)
+            except (ClusterError, LeaseLost, OutcomeUnknown, Unreadable) as error:
+                self._warn_of(error)
+                self._job = None
+                await asyncio.sleep(PAUSE)
+            self._job = None
+
+    def _warn_of(self, error: Exception) -> None:
+        if isinstance(error, Unreadable):
+            text = 'a job goes back for a newer worker, as this one cannot read it: %s'
+            self._worker.warn(text, error)
+        elif self._job is None:
+            self._worker.warn('a worker goes on waiting for jobs: %s', error)
+        else:
+            logger.warning('job %d may run again: %s', self._job, error, exc_info=error)
+
+    async def _use(self, lease: Lease) -> None:
+        """Work with a lease. It must end afterwards."""
+        self._source = await self._worker.find_source(lease)
+        try:
+            await self._within_limit(self._take_jobs(lease))
+        except asyncio.CancelledError:
+            if self._stop.is_set:  # a claim may be on its way
+                await try_briefly(self._source.release(lease, RETURNED), self._job)
+            raise
+
+    async def _within_limit(self, work: Awaitable[None]) -> None:
+        """Wait for work with reports, until the time that `interrupt` sets for them."""
+        self._limit = limit = asyncio.timeout(None)
+        try:
+            async with limit:
+                await work
+        except TimeoutError as error:
+            if not limit.expired():
+                raise
+            log_lost_report(self._job, error)
+        finally:
+            self._limit = None
+
+    async def _take_jobs(self, lease: Lease) -> None:
+        try:
+            while not self._stop.is_set:
+                job = await self._source.take(lease)
+                while job is not None:
+                    outcome = await self._work_on(lease, job)
+                    job = await self._report(lease, job, outcome)
+                if not self._source.reuses_leases:
+                    return
+                self._job = None
+        except Unreadable:
+            await self._source.release(lease, UNREADABLE)
+            raise
+        except OutcomeUnknown:  # of a claim
+            await self._source.release(lease, RETURNED)
+            raise
+
+    async def _work_on(self, lease: Lease, job: HeldJob[T]) -> Outcome:
+        self._job = job.id
+        if self._stop.is_set:
+            return RETURNED
+        self._attempt = self._loop.create_task(self._runner.run(job))
+        try:
+            outcome = await self._attempt
+        except asyncio.CancelledError:  # before its first step, or after its last
+            outcome = RETURNED
+        self._attempt = None
+        if self._task.cancelling():  # the lease is lost, or the event loop ends
+            if outcome is not RETURNED:
+                await try_briefly(self._source.release(lease, outcome), job.id)
+            raise asyncio.CancelledError
+        if self._is_grace_over:
+            self.interrupt()
+        return outcome
+
+    async def _report(self, lease: Lease, job: HeldJob[T], outcome: Outcome) -> HeldJob[T] | None:
+        """Report an outcome, and return the next job. A result that is refused fails its job."""
+        try:
+            return await self._source.report(lease, job, outcome)
+        except InvalidParameters as error:
+            if outcome.result is None:
+                raise
+            failure = FailJob(
+                'the work was done, but its result cannot be kept. Return JSON values within '
+                f'1 MiB, such as dataclasses.asdict(result) for a dataclass ({error})'
+            )
+        logger.error('job %d has failed: %s', self._job, failure)
+        return await self._source.report(lease, job, outcome_of(failure, self._options.retry))

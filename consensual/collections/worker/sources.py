@@ -1,0 +1,200 @@
+"""How a slot takes its jobs from the queue, and reports on them."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Generic, NamedTuple, Protocol, TypeVar
+
+from consensual import (
+    ConsensualError,
+    Lease,
+    ResultTooLarge,
+    UnknownAction,
+    retry_temporary,
+    with_strict_result,
+)
+from consensual.collections.jobs import DONE, Assignment, Outcome, Retry
+from consensual.collections.worker.options import Stop
+
+if TYPE_CHECKING:
+    from consensual.collections.queue import Queue
+
+T = TypeVar('T')
+
+MAX_BATCH = 128
+"""Maximum number of jobs that one command exchanges."""
+
+RELEASE_TIME = 2.0
+"""Seconds for which a caller that is leaving tries to report on its job."""
+
+
+logger = logging.getLogger('consensual')
+
+
+class HeldJob(NamedTuple, Generic[T]):
+    """The job of a lease: the fields of its `Delivery`, and whether the queue keeps its result."""
+
+    item: T
+    id: int
+    attempt: int
+    token: int
+    keeps_result: bool
+
+
+class Unreadable(Exception):
+    """The lease holds a job that does not fit to the classes of this process."""
+
+
+class JobSource(Protocol[T]):
+    """The commands of a worker: `ExchangeSource`, or one in `legacy`.
+
+    reuses_leases: False if each `take` needs a new lease.
+    """
+
+    reuses_leases: bool
+
+    async def take(self, lease: Lease) -> HeldJob[T] | None:
+        """Wait for a job, and return it; None to be called again. Raises `Unreadable`."""
+
+    async def report(self, lease: Lease, job: HeldJob[T], outcome: Outcome, /) -> HeldJob[T] | None:
+        """End a delivery, and return the lease's next job, if any. Raises `Unreadable`."""
+
+    async def release(self, lease: Lease, outcome: Outcome) -> None:
+        """End whatever delivery the lease has. The lease must end afterwards."""
+
+
+class ExchangeSource(JobSource[T]):
+    """An idle slot waits in a claim. A busy one exchanges its job for the next.
+
+    The slots that are done in the same iteration of the event loop share one exchange.
+
+    worker_id: the worker's first lease. By it, the queue knows which leases belong together.
+    """
+
+    reuses_leases = True
+
+    def __init__(self, queue: 'Queue[T]', retry: Retry, stop: Stop) -> None:
+        self.worker_id = 0
+        self._queue = queue
+        self._retry = retry
+        self._stop = stop
+        self._loop = asyncio.get_running_loop()
+        self._claim = with_strict_result(queue.consensual_claim)
+        self._exchange = with_strict_result(queue.consensual_exchange)
+        self._finished: dict[tuple[Lease, int], asyncio.Future[Assignment[T] | None]] = {}
+        self._senders: dict[asyncio.Task[None], None] = {}
+
+    async def take(self, lease: Lease) -> HeldJob[T] | None:
+        """See `JobSource.take`."""
+        return await self._read(lease, self._claim(lease, self.worker_id, self._retry))
+
+    async def report(self, lease: Lease, job: HeldJob[T], outcome: Outcome) -> HeldJob[T] | None:
+        """See `JobSource.report`."""
+        send: Callable[[], Awaitable[Assignment[T] | None]]
+        if outcome is DONE:
+            send = partial(self._exchange_in_batch, lease, job.token)
+        else:
+            send = partial(self._exchange_alone, lease, job.token, outcome)
+        return await self._read(lease, retry_temporary(send))
+
+    async def release(self, lease: Lease, outcome: Outcome) -> None:
+        """See `JobSource.release`."""
+        await release(self._queue, lease, outcome)
+
+    def cancel_batches(self) -> list[asyncio.Task[None]]:
+        """Cancel the exchanges that have outlasted their slots, and return their tasks."""
+        return [sender for sender in self._senders if sender.cancel()]
+
+    async def _read(self, lease: Lease, call: Awaitable[Assignment[T] | None]) -> HeldJob[T] | None:
+        """Return the job that a call takes, even if its result is spoilt by another slot's job."""
+        try:
+            assignment = await call
+        except ResultTooLarge:
+            return await read_held(self._queue, lease)
+        except ConsensualError:  # some are a `ValueError`, too
+            raise
+        except ValueError:  # one of the jobs is unreadable
+            return await read_held(self._queue, lease)
+        return None if assignment is None else HeldJob(*assignment)
+
+    async def _exchange_alone(
+        self, lease: Lease, token: int, outcome: Outcome
+    ) -> Assignment[T] | None:
+        [job] = await self._exchange([(lease, token)], outcome, goes_on=not self._stop.is_set)
+        return job
+
+    def _exchange_in_batch(self, lease: Lease, token: int) -> Awaitable[Assignment[T] | None]:
+        future = self._finished[lease, token] = self._loop.create_future()
+        begins_batch = len(self._finished) % MAX_BATCH == 1
+        if begins_batch:
+            sender = self._loop.create_task(self._send_batch())
+            self._senders[sender] = None
+            sender.add_done_callback(self._senders.pop)
+        return future
+
+    async def _send_batch(self) -> None:
+        if asyncio.current_task() not in self._senders:  # an eager task: let the others finish
+            await asyncio.sleep(0)
+        deliveries = [*islice(self._finished, MAX_BATCH)]
+        futures = [*map(self._finished.pop, deliveries)]
+        try:
+            jobs = await self._exchange(deliveries, None, goes_on=not self._stop.is_set)
+        except Exception as error:  # noqa: BLE001 - the slots handle it
+            for future in futures:
+                if not future.done():
+                    future.set_exception(error)
+            return
+        for future, job in zip(futures, jobs, strict=True):
+            if not future.done():
+                future.set_result(job)
+
+
+async def read_held(queue: 'Queue[T]', lease: Lease) -> HeldJob[T] | None:
+    """Return the job of a lease. Raises `Unreadable` if a part of its item would be lost."""
+    try:
+        held = await retry_temporary(partial(with_strict_result(queue.consensual_held), lease))
+    except ValueError as error:
+        unreadable = Unreadable(error)
+    else:
+        return None if held is None else HeldJob(*held)
+    # Only the nodes know whether the unknown fields have their defaults, as in all old jobs.
+    with suppress(ValueError):
+        held = await retry_temporary(partial(queue.consensual_held, lease))
+        if held is None:
+            return None
+        job = HeldJob(*held)
+        if await retry_temporary(partial(queue.consensual_has_item, job.id, job.item)):
+            return job
+    raise unreadable
+
+
+async def release(queue: 'Queue[T]', lease: Lease, outcome: Outcome) -> None:
+    """End whatever delivery a lease has. The lease must end afterwards."""
+    await retry_temporary(partial(queue.consensual_release, lease, outcome))
+
+
+async def try_briefly(report: Awaitable[None], job: int | None) -> None:
+    """Wait for a report if that is quick. Otherwise the end of the lease returns the job.
+
+    job: its id, for the log; None if the lease is not known to hold one.
+    """
+    try:
+        async with asyncio.timeout(RELEASE_TIME):
+            await report
+    except UnknownAction as error:
+        logger.warning('a job goes back without its retry policy: %s', error)
+    except (ConsensualError, TimeoutError) as error:
+        log_lost_report(job, error)
+
+
+def log_lost_report(job: int | None, error: Exception) -> None:
+    """Warn that the queue may not know the outcome of a job, if there is one."""
+    if job is not None:
+        logger.warning(
+            'job %d may run again, or count as failed, because its report was not confirmed: %s',
+            job,
+            str(error) or f'no response within {RELEASE_TIME:g} s',
+        )
