@@ -22,7 +22,7 @@ from typing import Any, ParamSpec, Self, TypeVar
 from weakref import ref
 
 from consensual._handles.handle import Handle
-from consensual._handles.jobs import JobFailed, JobPlan, check_job
+from consensual._handles.jobs import GRACE, JobFailed, JobPlan, check_job
 from consensual._handles.methods import Target
 from consensual._handles.proxy import CLEANS_UP, RemoteObject
 from consensual._host.portal import LoopThread
@@ -112,17 +112,19 @@ class BlockingHandle:
         *,
         every: float | None = None,
         ttl: float = 10.0,
+        grace: float = GRACE,
     ) -> Result:
         """Run a job in one process at a time: `cluster.run_exclusively('mails', send_mails)`.
 
         job: an ordinary function, which is called in this thread. It is not interrupted if the lock
             is lost, so the protected resource must check the token.
         name, every, ttl: see `Cluster.run_exclusively`, also for the result and the errors.
+        grace: has no effect here, because the cleanup of a thread is never cut off.
 
         If a signal handler raises an exception, this call raises it and does not retry the job.
         Examples are `KeyboardInterrupt`, and the time limit of a task queue such as Celery.
         """
-        check_job(name, job, every, ttl)
+        check_job(name, job, every, ttl, grace)
         if iscoroutinefunction(job):
             raise InvalidParameters(f'invalid job {job!r}: pass an ordinary function')
         plan = JobPlan[Result](self.__locks, name, every, ttl, time.monotonic)

@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, ParamSpec, TypeVar, cast
 
 from consensual._handles.backend import Backend
-from consensual._handles.jobs import JobPlan, JobTask, LockArguments, check_job
+from consensual._handles.jobs import GRACE, JobPlan, JobTask, LockArguments, check_job
 from consensual._handles.locks.service import LockService
 from consensual._handles.methods import MethodCaller
 from consensual._handles.proxy import RemoteObject
@@ -140,6 +140,7 @@ class Handle:
         *,
         every: float | None = None,
         ttl: float = 10.0,
+        grace: float = GRACE,
     ) -> Result:
         """Run a job in one process at a time: `await cluster.run_exclusively('mails', send_mails)`.
 
@@ -154,22 +155,25 @@ class Handle:
             job does. Processes that still wait run the job after that. From protocol version 3 on,
             the cluster knows when the last completed run started, and the next holder goes by that.
         ttl: seconds after which another process can run the job if this one fails.
+        grace: seconds for the cleanup of the job if this call is cancelled. The lock is held
+            meanwhile. A warning is logged after 10 s.
 
         If the job raises an exception, this is logged, and the lock is released. This process tries
         to get the lock again after 1 s at first, and after up to 60 s if the job fails repeatedly.
 
         The job runs in a task of its own. If the lock is lost or this call is cancelled, the job is
-        cancelled, and again every 10 s until it ends. No further run starts without the lock.
+        cancelled. After a loss, or after `grace`, it is cancelled again every 10 s until it ends.
+        No further run starts without the lock.
 
         Returns the result of the job. Raises `InvalidParameters`, and the errors of `lock` except
         for `LockLost`.
         """
-        check_job(name, job, every, ttl)
+        check_job(name, job, every, ttl, grace)
         plan = JobPlan[Result](self._lock_service, name, every, ttl, get_running_loop().time)
         while True:
             with plan.turn():
                 async with self.lock(name, ttl=ttl) as token:
-                    await JobTask(plan, job, token).wait()
+                    await JobTask(plan, job, token, grace).wait()
             if plan.results:
                 return plan.results[0]
             await sleep(plan.pause)

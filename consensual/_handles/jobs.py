@@ -4,6 +4,7 @@ import logging
 from asyncio import CancelledError, Future, Task, create_task, get_running_loop, sleep
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from inspect import isawaitable, signature
 from typing import Annotated, Any, Generic, TypeVar
 
@@ -11,13 +12,17 @@ from msgspec import Meta, Struct
 
 from consensual._handles.locks.service import LockService
 from consensual._handles.locks.strategy import lock_lost, reason_of
+from consensual._host.scheduling import Timer
 from consensual.machines.parameters import TTL_LIMIT, Seconds, check_key, decode
-from consensual.raft.calls.holding import Canceller
+from consensual.raft.calls.holding import CLEANUP_TIME
 from consensual.raft.errors import InvalidParameters, LockLost
 
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
 """Seconds until a job that failed is run again. The pause doubles with each further failure, unless
 the last attempt took longer than the longest pause."""
+
+GRACE = 60.0
+"""Default seconds for the cleanup of a job that is cancelled while it holds its lock."""
 
 Result = TypeVar('Result')
 
@@ -31,6 +36,7 @@ class LockArguments(Struct):
     ttl: Seconds
     every: Seconds | None = None
     timeout: Annotated[float, Meta(ge=0, le=TTL_LIMIT)] | None = None
+    grace: Seconds = GRACE
 
     def __post_init__(self) -> None:
         check_key(self.name, 'name')
@@ -46,9 +52,10 @@ class JobFailed(Exception):
         )
 
 
-def check_job(name: str, job: Any, every: float | None, ttl: float) -> None:
+def check_job(name: str, job: Any, every: float | None, ttl: float, grace: float) -> None:
     """Raise `InvalidParameters` if one of the arguments is invalid."""
-    decode('run_exclusively', {'name': name, 'ttl': ttl, 'every': every}, LockArguments)
+    arguments = {'name': name, 'ttl': ttl, 'every': every, 'grace': grace}
+    decode('run_exclusively', arguments, LockArguments)
     try:
         signature(job).bind(0)
     except TypeError as error:
@@ -105,6 +112,10 @@ class JobPlan(Generic[Result]):
         await self._locks.record_run(self.name, self._every, started_at, self._ttl)
         return max(0.0, self._started_at + self._every - self._clock())
 
+    def is_lost(self, token: int) -> bool:
+        """Return whether the turn with this token has lost its lock."""
+        return self._locks.is_lost(token)
+
     async def begin_run(self, token: int) -> None:
         """Raise `LockLost` unless a run may start now. Only the event loop knows that."""
         if self._locks.is_lost(token):
@@ -125,11 +136,17 @@ class JobTask(Generic[Result]):
     """
 
     def __init__(
-        self, plan: JobPlan[Result], job: Callable[[int], Awaitable[Result]], token: int
+        self,
+        plan: JobPlan[Result],
+        job: Callable[[int], Awaitable[Result]],
+        token: int,
+        grace: float,
     ) -> None:
         self._plan, self._job, self._token = plan, job, token
         self._error: BaseException | None = None
-        self._end = _TaskEnd(create_task(self._run()), f'the job {plan.name!r}')
+        self._end = _TaskEnd(
+            create_task(self._run()), plan.name, grace, partial(plan.is_lost, token)
+        )
 
     async def wait(self) -> None:
         """Wait until the job has ended. If this is cancelled, first cancel the job until it has."""
@@ -170,26 +187,68 @@ class _TaskEnd(Future[None]):
 
     The task gets it at once. So if `asyncio.run` cancels both tasks, the job sees one cancellation,
     and no second one interrupts its cleanup.
+
+    The job may drop that cancellation. So it gets another after `grace` seconds, and then every
+    `CLEANUP_TIME`. Once the lock is lost, its `Holding` repeats the cancellation instead.
     """
 
-    def __init__(self, task: Task[None], subject: str) -> None:
+    def __init__(
+        self, task: Task[None], name: str, grace: float, is_lost: Callable[[], bool]
+    ) -> None:
         super().__init__()
-        self._job_task, self._canceller = task, Canceller(task, subject)
+        self._job_task = task
+        self._job_name = name
+        self._grace = grace
+        self._is_lost = is_lost
+        self._cancellations = 0
+        self._warning_timer = Timer(self.get_loop(), self._warn)
+        self._cancel_timer = Timer(self.get_loop(), self._cancel_again)
         task.add_done_callback(self._finish)
 
     @property
     def is_stopping(self) -> bool:
         """Whether a cancellation was passed on."""
-        return self._canceller.count > 0
+        return self._cancellations > 0
 
     def cancel(self, msg: object = None) -> bool:
         """Cancel the task until it ends. If it has ended already, cancel this future."""
         if self._job_task.done():
             return super().cancel(msg)
-        self._canceller.cancel(msg)
+        now = self.get_loop().time()
+        self._cancel_timer.set(now + self._grace)
+        if self._grace > CLEANUP_TIME:
+            self._warning_timer.set(now + CLEANUP_TIME)
+        self._cancellations += 1
+        self._job_task.cancel(msg)
         return True
 
+    @property
+    def _runs_under_lock(self) -> bool:
+        return not self._job_task.done() and not self._is_lost()
+
+    def _warn(self) -> None:
+        if self._runs_under_lock:
+            logger.warning(
+                'the job %r still runs %g s after it was cancelled: it keeps its lock, and is '
+                'cancelled again after grace=%g s',
+                self._job_name,
+                CLEANUP_TIME,
+                self._grace,
+            )
+
+    def _cancel_again(self) -> None:
+        if self._runs_under_lock:
+            logger.warning(
+                'the job %r still runs after grace=%g s, and is cancelled again: let it pass '
+                'CancelledError on, or raise `grace` if its cleanup needs longer',
+                self._job_name,
+                self._grace,
+            )
+            self._cancel_timer.set(self.get_loop().time() + CLEANUP_TIME)
+            self._job_task.cancel()
+
     def _finish(self, _: Task[None]) -> None:
-        self._canceller.close()
+        self._warning_timer.set(None)
+        self._cancel_timer.set(None)
         if not self.done():
             self.set_result(None)

@@ -40,11 +40,11 @@ class Canceller:
         self._task, self._subject = task, subject
         self._timer = Timer(task.get_loop(), self._cancel_again)
 
-    def cancel(self, message: object = None) -> None:
+    def cancel(self) -> None:
         """Cancel the task now, and then every `CLEANUP_TIME`."""
         self._timer.set(self._task.get_loop().time() + CLEANUP_TIME)
         self.count += 1
-        self._task.cancel(message)
+        self._task.cancel()
 
     def close(self) -> None:
         """Cancel the task no more."""

@@ -141,7 +141,9 @@ class Worker(Calls):
     async def _act(self, activity: Activity, *, is_cancelled: bool) -> None:
         match activity.kind:
             case 'job':
-                await self.handle.run_exclusively('job', self._run_job, every=0.5, ttl=TTL)
+                await self.handle.run_exclusively(
+                    'job', self._run_job, every=0.5, ttl=TTL, grace=CLEANUP_TIME
+                )
             case 'bulk':
                 with self.bulk(activity) as call:
                     async for outcome in call:

@@ -7,7 +7,7 @@ JOBS = '../_handles/jobs.py'
 CALLERS = (
     Mutant(
         'periodic_job_goes_on_without_its_lock',
-        Edit(JOBS, ' and not self._end.is_stopping:', ' and self._end._canceller.count < 2:'),
+        Edit(JOBS, ' and not self._end.is_stopping:', ' and self._end._cancellations < 2:'),
         'no run of a job starts without the lock, even if the last one swallowed a cancellation',
         200,
         also=Edit(JOBS, 'if self._locks.is_lost(token):', 'if False:'),

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from consensual import LeaseLost, LockLost
+from consensual import InvalidParameters, LeaseLost, LockLost
 from consensual.collections import Group, Queue, Semaphore
 from consensual.testing import Simulation
 from tests.unit.objects.clusters import one_node, use_protocol
@@ -165,7 +165,7 @@ async def test_cancelled_call_ends_without_another_run_and_frees_its_lock(work) 
         call = asyncio.create_task(cluster.run_exclusively('x', job, every=1))
         await asyncio.sleep(1)
         call.cancel()
-        await asyncio.wait([call], timeout=11)
+        await asyncio.wait([call], timeout=61)
         assert (call.cancelled(), len(tokens)) == (True, 1)
         async with cluster.lock('x', timeout=0):
             pass
@@ -191,3 +191,61 @@ async def test_cleanup_of_a_job_finishes_if_all_tasks_are_cancelled() -> None:
             task.cancel()
         await asyncio.wait(tasks)
     assert (tasks[0].cancelled(), has_cleaned_up.is_set()) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ('options', 'is_cut_off', 'expected'),
+    [
+        ({}, False, [0, 60, 70]),
+        ({'grace': 2}, False, [0, 2, 12]),
+        ({}, True, [0, 8, 18]),  # the lock is lost after 8 s
+        ({'grace': 12}, True, [0, 8, 18]),
+    ],
+)
+@in_virtual_time
+async def test_job_has_its_grace_only_while_it_holds_the_lock(
+    options, is_cut_off, expected
+) -> None:
+    clock = asyncio.get_running_loop().time
+    times = []
+
+    async def job(_: int) -> None:
+        for _ in expected:
+            await drop_one_cancellation()
+            times.append(clock())
+
+    async with one_node() as cluster:
+        call = asyncio.create_task(cluster.run_exclusively('x', job, **options))
+        await asyncio.sleep(1)
+        call.cancel()
+        if is_cut_off:
+            await cluster.node.stop()
+        await asyncio.wait([call])
+    assert [round(each - times[0]) for each in times] == expected
+
+
+@in_virtual_time
+async def test_long_cleanup_is_warned_of_once_and_completes(caplog) -> None:
+    warnings = []
+
+    async def job(_: int) -> None:
+        await drop_one_cancellation()
+        caplog.clear()
+        for _ in range(3):
+            await asyncio.sleep(9)
+            warnings.append(sum(each.levelname == 'WARNING' for each in caplog.records))
+
+    async with one_node() as cluster:
+        call = asyncio.create_task(cluster.run_exclusively('x', job))
+        await asyncio.sleep(1)
+        call.cancel()
+        await asyncio.wait([call])
+    assert warnings == [0, 1, 1]
+
+
+@in_virtual_time
+@pytest.mark.parametrize('grace', [0, -1, float('nan'), None])
+async def test_invalid_grace_is_refused(grace) -> None:
+    async with one_node() as cluster:
+        with pytest.raises(InvalidParameters, match='grace'):
+            await cluster.run_exclusively('x', asyncio.sleep, grace=grace)
