@@ -2,19 +2,27 @@
 
 Calls leave it in their order, with two exceptions. Urgent calls overtake those that find no room.
 A call that would not complete in time is passed over, so that it ends with a refusal instead of an
-unknown outcome. From then on, and until all calls find room again, so is each call that has used
-half of its timeout: a shorter queue is gone sooner when the overload ends.
+unknown outcome.
+
+When a call nears its deadline, the queue tells a burst from lasting overload. After a burst, most
+calls are old, and are sent as long as they can complete. Under lasting overload, most are young.
+Then, until all calls find room again, each call that has used half of its timeout is passed over:
+a shorter queue is gone sooner when the overload ends.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import islice
 from math import inf
 from typing import Generic, Protocol, TypeVar
 
 MARGIN, MARGIN_SHARE = 1.0, 0.2
-"""A call that was held up is not sent in its last second, or that share of a short timeout.
+"""Under lasting overload, no call is sent in its last second, or that share of a short timeout.
 
-Otherwise, under lasting overload, each call would be sent just before its deadline."""
+Otherwise each call would be sent just before its deadline."""
+
+BURST_MARGIN = 0.2
+"""The share of that margin in which not even the rest of a burst is sent."""
 
 
 class WaitingCall(Protocol):
@@ -31,9 +39,15 @@ class SendQueue(Generic[Call]):
     """The calls that wait. Their owner removes those that end meanwhile.
 
     remaining_time: returns the seconds until the deadline of a call.
+    find_cost: returns the seconds that a call itself is expected to take, once it is sent.
     """
 
-    def __init__(self, remaining_time: Callable[[Call], float]) -> None:
+    def __init__(
+        self,
+        remaining_time: Callable[[Call], float],
+        find_cost: Callable[[Call], float] = lambda _: 0.0,
+    ) -> None:
+        self._find_cost = find_cost
         self._remaining_time = remaining_time
         self._calls: OrderedDict[Call, None] = OrderedDict()
         self._urgent: OrderedDict[Call, None] = OrderedDict()  # they are in `_calls`, too
@@ -41,6 +55,7 @@ class SendQueue(Generic[Call]):
         self._most_time = -inf  # none of `_late` has more seconds left
         self._is_congested = False  # the last `take` had no room for all calls
         self._is_shedding = False  # in this congestion, a call has run out of time
+        self._rest_of_burst = 0  # so many of the next calls were found to belong to a burst
 
     def __len__(self) -> int:
         return len(self._calls) + len(self._late)
@@ -85,8 +100,9 @@ class SendQueue(Generic[Call]):
         """
         calls = self._calls
         if self._late and needed_time() < self._most_time:
-            late, self._late, self._most_time = self._late, {}, -inf
-            self.put_back(call for call in late if not self._is_in_margin(call))
+            self.put_back(call for call in self._late if not self._is_in_margin(call, BURST_MARGIN))
+            self._late = {}
+            self._most_time = -inf
         while calls and has_room():
             call, _ = calls.popitem(last=False)
             if call.is_urgent:
@@ -100,18 +116,36 @@ class SendQueue(Generic[Call]):
             yield call
         self._is_congested = bool(calls)
         self._is_shedding &= self._is_congested
+        if not self._is_congested:
+            self._rest_of_burst = 0
 
-    def _is_in_margin(self, call: Call) -> bool:
-        return self._remaining_time(call) < min(MARGIN, MARGIN_SHARE * call.timeout)
+    def _is_in_margin(self, call: Call, share: float = 1.0) -> bool:
+        return self._remaining_time(call) < share * min(MARGIN, MARGIN_SHARE * call.timeout)
+
+    def _is_old(self, call: Call) -> bool:
+        return self._remaining_time(call) < call.timeout / 2
+
+    def _must_shed(self, call: Call) -> bool:
+        """Return whether shedding begins with this call, which was held up until its margin."""
+        if not self._rest_of_burst:
+            middle = next(islice(self._calls, len(self._calls) // 2, None), call)
+            if not self._is_old(middle):
+                return True
+            self._rest_of_burst = 1 + len(self._calls)
+        self._rest_of_burst -= 1
+        return self._is_in_margin(call, BURST_MARGIN)
 
     def _check_time(self, call: Call, needed: float) -> bool:
         """Return whether a call has enough time. If not, keep it aside, or leave it to expire."""
-        if self._is_congested and self._is_in_margin(call):
-            self._is_shedding = True
         remaining = self._remaining_time(call)
-        if self._is_shedding and remaining < call.timeout / 2:
+        if remaining < MARGIN and self._is_in_margin(call):
+            if self._is_congested and not self._is_shedding:
+                self._is_shedding = self._must_shed(call)
+            remaining -= self._find_cost(call)  # there is no slack left that would cover it
+        if self._is_shedding and self._is_old(call):
             return False
         if remaining < needed:
             self._late[call] = None
             self._most_time = max(self._most_time, remaining)
-        return remaining >= needed
+            return False
+        return True

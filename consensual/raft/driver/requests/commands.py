@@ -219,7 +219,10 @@ class CommandRequests(CommandSender[PendingCommand]):
         self._lowest = 0  # every command of this node with a lower sequence number is complete
         self._client_session_requests = 0
         self._urgent = find_urgent_commands(runtime.applier.handlers)
-        self._backlog: SendQueue[PendingCommand] = SendQueue(self._calls.remaining_time)
+        self._backlog: SendQueue[PendingCommand] = SendQueue(
+            self._calls.remaining_time,
+            lambda call: self._workload.costs.get(call.action, FIRST_COST),
+        )
         self._awaiting_session: OrderedDict[PendingCommand, None] = OrderedDict()
         self._pending: dict[Key | None, PendingCommand] = {}
         self._duplicates: dict[Key | None, list[PendingCommand]] = {}

@@ -96,6 +96,20 @@ async def test_burst_that_needs_half_of_the_timeout_is_applied_in_order(timeout,
         assert await asyncio.gather(*calls) == [*range(2, 302)]
 
 
+@pytest.mark.parametrize('timeout', [1, 5, 30])
+async def test_burst_that_needs_nine_tenths_of_the_timeout_completes_beside_other_calls(timeout):
+    async with Workshops('a', heartbeat=1) as cluster:
+        node = cluster['a']
+        cost = 0.9 * timeout / 100
+        await node.execute('work', cost)
+        burst = asyncio.gather(
+            *(outcome_of(node.execute('work', cost, timeout=timeout)) for _ in range(100))
+        )
+        await asyncio.sleep(0.7 * timeout)
+        await node.execute('add', timeout=timeout)
+        assert Counter(await burst) == {'done': 100}
+
+
 async def test_one_slow_command_makes_no_other_fail():
     async with Workshops() as cluster:
         cluster.network.add(delay(0.05))
