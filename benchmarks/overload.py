@@ -2,6 +2,8 @@
 
 A command takes 5 ms, so the capacity is 200 a second. One client makes calls at random times,
 whatever becomes of the earlier ones. The client and each node hold a lease.
+
+Then 40 further clients make 2,000 cheap calls each, all at one moment.
 """
 
 import argparse
@@ -9,7 +11,7 @@ import asyncio
 import statistics
 import tempfile
 from collections import Counter
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
 from time import monotonic
@@ -24,6 +26,10 @@ CAPACITY, TIMEOUT = 1 / COST, 5.0
 LOADS = 0.5, 1, 2, 10
 CALM_LOAD, CALM_SECONDS = 0.25, TIMEOUT + 2
 """What follows each rush."""
+
+BURST_CLIENTS = 40
+BURST_CALLS = 2000
+BURST_PROCESSES = 4
 
 NORMAL = 0.1
 """Seconds within which a call counts as prompt."""
@@ -72,8 +78,45 @@ def describe(calls: list[Call], seconds: float) -> str:
     )
 
 
+def check_outcomes(applied: int, outcomes: Counter[str]) -> None:
+    """Raise `SystemExit` unless the outcomes fit to the number of applied commands."""
+    has_others = outcomes.keys() - {'done', 'Overloaded', 'OutcomeUnknown'}
+    if has_others or not 0 <= applied - outcomes['done'] <= outcomes['OutcomeUnknown']:
+        raise SystemExit(f'{applied} commands were applied, with the outcomes {outcomes}')
+
+
+def count_lost_leases(holder: asyncio.Task[None], members: Members) -> int:
+    return holder.done() + sum(each.call('has_lost_lease') for each in members.workers)
+
+
+def burst(crowds: list[Worker], calls: int) -> Counter[str]:
+    """Let each client make so many calls, and count their outcomes."""
+    for crowd in crowds:
+        crowd.send('burst', calls=calls)
+    return sum((Counter(crowd.receive()) for crowd in crowds), Counter())
+
+
+async def measure_burst(urls: list[str], work: Work) -> str:
+    """Return the cells of the table for the burst of cheap calls."""
+    with ExitStack() as stack:
+        crowds = []
+        for _ in range(BURST_PROCESSES):
+            crowds.append(Worker('overload_clients', BURST_CLIENTS // BURST_PROCESSES, *urls))
+            stack.callback(crowds[-1].kill)
+        await asyncio.to_thread(burst, crowds, 1)  # opens the connections and sessions
+        before = await work.count()
+        began_at = monotonic()
+        outcomes = await asyncio.to_thread(burst, crowds, BURST_CALLS)
+        seconds = monotonic() - began_at
+    check_outcomes(await work.count() - before - 1, outcomes)
+    return (
+        f'{BURST_CLIENTS} | {outcomes.total():,} | {outcomes["done"]:,} '
+        f'| {outcomes["Overloaded"]:,} | {outcomes["OutcomeUnknown"]:,} | {seconds:.1f}'
+    )
+
+
 async def measure(urls: list[str], members: Members, seconds: float) -> dict[float, list[Call]]:
-    """Print the table; return the calls by load. Raises `SystemExit` for a wrong outcome."""
+    """Print the tables; return the calls by load. Raises `SystemExit` for a wrong outcome."""
     print(
         '| load | calls | done, of the capacity | refused | unknown | p50 ms | normal after, s '
         '| leases lost | elections |\n|' + '---:|' * 9
@@ -84,13 +127,18 @@ async def measure(urls: list[str], members: Members, seconds: float) -> dict[flo
         for load in LOADS:
             before, term = await work.do(), (await client.status()).term
             results[load] = calls = await offer(work, load, seconds)
-            applied, outcomes = await work.do() - before - 1, Counter(it.outcome for it in calls)
-            has_others = outcomes.keys() - {'done', 'Overloaded', 'OutcomeUnknown'}
-            if has_others or not 0 <= applied - outcomes['done'] <= outcomes['OutcomeUnknown']:
-                raise SystemExit(f'{applied} commands were applied, with the outcomes {outcomes}')
-            lost = holder.done() + sum(each.call('has_lost_lease') for each in members.workers)
+            check_outcomes(await work.do() - before - 1, Counter(it.outcome for it in calls))
+            lost = count_lost_leases(holder, members)
             elections = (await client.status()).term - term
             print(f'| {load:g} | {describe(calls, seconds)} | {lost} | {elections} |', flush=True)
+        term = (await client.status()).term
+        cells = await measure_burst(urls, work)
+        elections = (await client.status()).term - term
+        print(
+            '\n| clients | calls | done | refused | unknown | seconds | leases lost | elections |'
+        )
+        print('|' + '---:|' * 8)
+        print(f'| {cells} | {count_lost_leases(holder, members)} | {elections} |', flush=True)
         holder.cancel()
         await asyncio.wait([holder])
     return results

@@ -21,6 +21,11 @@ class Work:
         self.done += 1
         return self.done
 
+    @command
+    def count(self) -> int:
+        self.done += 1
+        return self.done
+
 
 async def hold_lease(handle: Cluster[Work] | Client) -> None:
     """Hold a lease until it is lost."""

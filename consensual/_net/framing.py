@@ -50,7 +50,7 @@ asyncio allocates that much for each read. For its default of 256 KiB, the C lib
 each time, which costs more than the rest of a small read."""
 
 PONG_INTERVAL = 0.4
-"""Seconds between two pongs of a connection that waits for memory, and so reads no pings."""
+"""Seconds between two pongs of a connection that does not read, and so sees no pings."""
 
 CLOSE_TIMEOUT = 1.0
 """Seconds in which the other end must close the connection after it was requested to."""
@@ -103,7 +103,8 @@ class Connection(asyncio.Protocol):
         self._received_chunks = bytearray()  # the beginning of a large message
         self._budget = budget
         self._claim: Claim | None = None  # for that message
-        self._pong_timer: TimerHandle | None = None  # set while that claim waits
+        self._pong_timer: TimerHandle | None = None  # set while that claim waits, or while paused
+        self._is_paused = False
         self._is_reading = True
         # Large messages that are not sent yet, with their numbers.
         self._large: deque[tuple[int, memoryview]] = deque()
@@ -254,10 +255,28 @@ class Connection(asyncio.Protocol):
                 self._handle_frame(kind, number, data[start + HEAD.size : stop])
                 start = stop
         except InvalidFrame as error:
-            logger.warning('%s is closed because of invalid data: %s', self._name, error)
-            self.close(f'invalid data: {error}')
-            self._has_failed, start = True, end
+            self.reject(error)
+            start = end
         self._received = data[start:]
+
+    def reject(self, error: InvalidFrame) -> None:
+        """Close the connection because of invalid data, and ignore all that follows."""
+        logger.warning('%s is closed because of invalid data: %s', self._name, error)
+        self.close(f'invalid data: {error}')
+        self._has_failed = True
+
+    def set_paused(self, *, is_paused: bool) -> None:
+        """Stop reading, or go on. The messages of the latest read are still delivered."""
+        self._is_paused = is_paused and not self.ended.done()
+        self._update_waiting()
+
+    def take_claim(self) -> Claim | None:
+        """In `on_message`, take over the claim for the memory of a large message, to keep it."""
+        if self._received_chunks:  # this is a small message, which has overtaken the large one
+            return None
+        claim = self._claim
+        self._claim = None
+        return claim
 
     def _handle_frame(self, kind: int, number: int, data: bytes) -> None:
         if kind >= FAILURE:  # a request, a reply or a failure
@@ -297,15 +316,24 @@ class Connection(asyncio.Protocol):
         if missing < 0 or kind < FAILURE:
             raise InvalidFrame(f'invalid chunks of a message of kind {kind}')
         if not missing:
-            self._forget_chunks()
-            self._handle_frame(kind, number, bytes(memoryview(received)[HEAD.size :]))
+            self._received_chunks = bytearray()
+            try:
+                self._handle_frame(kind, number, bytes(memoryview(received)[HEAD.size :]))
+            finally:
+                self._forget_chunks()
         elif self._claim is None and self._budget is not None and size > SMALL:
-            self._claim = self._budget.claim(size, self._stop_waiting)
-            if not self._claim.is_granted:
-                self._keep_waiting()
+            self._claim = self._budget.claim(size, self._update_waiting)
+            self._update_waiting()
+
+    def _update_waiting(self) -> None:
+        lacks_memory = self._claim is not None and not self._claim.is_granted
+        if not lacks_memory and not self._is_paused:
+            self._stop_waiting()
+        elif self._pong_timer is None:
+            self._keep_waiting()
 
     def _keep_waiting(self) -> None:
-        """Read nothing until there is memory. Neither end may take that for silence."""
+        """Read nothing for now. Neither end may take that for silence."""
         self._pong_timer = self._loop.call_later(PONG_INTERVAL, self._keep_waiting)
         self._is_alive = True
         self._send_pong()
@@ -322,7 +350,7 @@ class Connection(asyncio.Protocol):
         if self._claim is not None:
             claim, self._claim = self._claim, None
             claim.release()
-            self._stop_waiting()  # the rest of the message may have been read before the pause
+        self._update_waiting()  # the rest of the message may have been read before the pause
 
     # Opening and closing.
 
@@ -385,6 +413,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, _: Exception | None) -> None:
         """Report that the connection has ended."""
         self._timer.cancel()
+        self._is_paused = False
         self._forget_chunks()
         self._large.clear()
         self._large_size = 0

@@ -17,11 +17,11 @@ from typing import Any, TypeVar
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from consensual import raft
 from consensual._host.logs import describe_error
 from consensual._net.access import Access
-from consensual._net.backpressure import CHUNK_SIZE, Backpressure
 from consensual._net.budgets import ITEM_SIZE, TINY, Claim
 from consensual._net.framing import Connection, InvalidFrame, close_all
 from consensual._net.limits import TIMEOUT_LIMIT
@@ -31,8 +31,10 @@ from consensual._net.messages import (
     error_response,
     hide_node_failure,
 )
+from consensual._net.route_limits import CHUNK_SIZE, RouteLimits
 from consensual._net.upgrade import check_upgrade, serve_connection
 from consensual.http.client.errors import ResultTooLarge
+from consensual.http.client.inbox import Inbox, Inboxes
 from consensual.http.client.protocol import (
     CALL_LIMIT,
     CLIENT_PATH,
@@ -165,8 +167,8 @@ class ClientServer:
     """Serves the clients of one node in an aiohttp application.
 
     access: checks each connection before anything is read from it.
-    unread: backpressure; counts the responses that clients have not read yet. All routes share it.
-    clock: measures how long queries block the event loop, in seconds.
+    unread: counts the responses that clients have not read yet. All routes share it.
+    clock: measures how long requests block the event loop, in seconds.
     """
 
     def __init__(
@@ -174,13 +176,14 @@ class ClientServer:
         node: 'raft.Node',
         access: Access,
         *,
-        unread: Backpressure | None = None,
+        unread: RouteLimits | None = None,
         clock: Callable[[], float] = perf_counter,
     ) -> None:
         self._node = node
         self._access = access
-        self._backpressure = Backpressure() if unread is None else unread
+        self._limits = RouteLimits() if unread is None else unread
         self._budget = QueryBudget(clock)
+        self._inboxes = Inboxes(clock)
         self._clients: dict[_Client, None] = {}  # ordered, so that simulations are reproducible
         self._is_draining = False
         self._watch_task: Task[None] | None = None
@@ -230,7 +233,7 @@ class ClientServer:
         """
         if self._watch_task is None:
             self._watch_task = get_running_loop().create_task(self._watch())
-        client = _Client(self._node, self._backpressure, self._budget)
+        client = _Client(self._node, self._limits, self._budget, self._inboxes)
         self._clients[client] = None
         try:
             return await carry(client.connection)
@@ -265,11 +268,13 @@ class _Client:
     The client sends the first message. The response to it reports the cluster and the leader.
     """
 
-    def __init__(self, node: 'raft.Node', unread: Backpressure, budget: QueryBudget) -> None:
+    def __init__(
+        self, node: 'raft.Node', unread: RouteLimits, budget: QueryBudget, inboxes: Inboxes
+    ) -> None:
         self._node = node
         self._sessions = node.client_sessions
         self._budget = budget
-        self._backpressure = unread
+        self._limits = unread
         self._loop = get_running_loop()
         self._sent_leader: str | None = None  # None until the first message is sent
         self._cluster = node.client_sessions.cluster_id
@@ -284,12 +289,13 @@ class _Client:
         self._watches: dict[int, Future[Any]] = {}  # those of `_tasks` that wait for a change
         self.connection = Connection(
             f'{node.url}: the connection of a client',
-            self._handle_message,
+            lambda _kind, _number, data: inboxes.receive(self._inbox, data),
             message_limit=REQUEST_LIMIT,
             silence_limit=SILENCE_LIMIT,
             unsent_limit=UNSENT_LIMIT,
             budget=unread.budgets.client_messages,
         )
+        self._inbox: Inbox = Inbox(self.connection, self._handle_message)
 
     async def cancel(self) -> None:
         """Cancel all calls, because their responses can no longer be sent."""
@@ -334,7 +340,7 @@ class _Client:
         self._sent_leader = self._leader
         data = encode(Answers(self._sent_leader, self._cluster, responses, VERSION))
         self.connection.send(0, 0, data)
-        self._backpressure.add(self.connection, len(data))
+        self._limits.add(self.connection, len(data))
 
     def close(self, reason: str) -> None:
         """Close the connection after all responses have been sent."""
@@ -343,8 +349,8 @@ class _Client:
 
     # requests
 
-    def _handle_message(self, _kind: int, _number: int, data: bytes) -> None:
-        """Handle the requests of one message. Raises `InvalidFrame`.
+    def _handle_message(self, data: bytes, delay: float) -> int:
+        """Handle the requests of one message, and count them; see `Inbox`. Raises `InvalidFrame`.
 
         The linearizable queries of a message are run together, so that the leader has to confirm
         only once that it is still the leader.
@@ -353,20 +359,37 @@ class _Client:
         if self._has_changed_cluster:
             for request in requests:
                 self._fail(request.number, NotMember('the node has joined another cluster'))
-            return self.close('the node has changed its cluster')
+            self.close('the node has changed its cluster')
+            return len(requests)
         linearizable: list[Query] = []
         for request in requests:
             if request.number in self._in_flight:
                 raise InvalidFrame(f'the request number {request.number} is in use')
             try:
-                self._handle_request(request, linearizable)
+                self._handle_request(
+                    self._deduct(delay, request) if delay else request, linearizable
+                )
             except ConsensualError as error:
                 self._fail(request.number, error)
         if linearizable:
             self._start_task(self._run_linearizable(linearizable))
         if self._sent_leader is None:
             self._flush()
-        return None
+        return len(requests)
+
+    def _deduct(self, delay: float, request: Request) -> Request:
+        """Take the wait from a call's timeout, so that a refusal reaches the client in time."""
+        if not isinstance(request, (Execute, ExecuteRound, Query)):
+            return request
+        if not 0 < request.timeout <= TIMEOUT_LIMIT:  # `_admit` refuses it
+            return request
+        if request.timeout <= delay:
+            self._limits.refusals.add('calls')
+            raise Overloaded(
+                f'nothing was done: the call has waited for {delay:.2f} s behind other requests on '
+                f'{self._node.url}; make fewer calls at once, or retry later'
+            )
+        return replace(request, timeout=request.timeout - delay)
 
     def _handle_request(self, request: Request, linearizable: list[Query]) -> None:  # noqa: C901, PLR0912
         """Start a call. A linearizable query is only appended to `linearizable`.
@@ -442,14 +465,14 @@ class _Client:
                 f'invalid timeout {timeout!r}: use seconds above 0, at most {TIMEOUT_LIMIT:g}'
             )
         if len(self._in_flight) >= CALL_LIMIT or self._size + size > SIZE_LIMIT:
-            self._backpressure.refusals.add('calls')
+            self._limits.refusals.add('calls')
             raise Overloaded(
                 f'too many calls on this connection ({len(self._in_flight)} of {CALL_LIMIT}, with '
                 f'{self._size} of {SIZE_LIMIT} characters): nothing was done; wait for responses, '
                 'then retry'
             )
         if size > TINY:
-            claim = self._backpressure.budgets.claim_call(_memory_of(request))
+            claim = self._limits.budgets.claim_call(_memory_of(request))
             self._claims[request.number] = claim
 
     def _release(self, number: int) -> None:
@@ -541,7 +564,7 @@ class _Client:
             # Only a query (None in `_in_flight`) may be rejected now, because it changed nothing.
             # The default `(True,)` is for `Status`, which is never in `_in_flight`.
             if len(result) > CHUNK_SIZE and self._in_flight.get(number, (True,))[0] is None:
-                self._backpressure.check_room(len(result))
+                self._limits.check_room(len(result))
         except ConsensualError as error:
             return self._fail(number, error)
         return self._queue(Result(number, result), len(result))

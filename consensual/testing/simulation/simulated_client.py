@@ -13,8 +13,8 @@ from yarl import URL
 
 from consensual._handles.methods import DecoratedMethod
 from consensual._net.access import Access
-from consensual._net.backpressure import TOTAL_LIMIT, Backpressure
 from consensual._net.framing import Connection
+from consensual._net.route_limits import TOTAL_LIMIT, RouteLimits
 from consensual.http.client.calls import PendingCall
 from consensual.http.client.client import Client
 from consensual.http.client.connection import ClientConnection
@@ -253,6 +253,6 @@ async def _serve(life: Life, end: StreamEnd, accepted: 'Future[None]') -> None:
 
     if life.server is None:
         clock = life.process.time
-        unread = Backpressure(TOTAL_LIMIT, clock=clock)
+        unread = RouteLimits(TOTAL_LIMIT, clock=clock)
         life.server = ClientServer(life.node, Access(), unread=unread, clock=clock)
     await life.server.accept(carry)
