@@ -1,0 +1,1 @@
+"""Producers outrun a pipeline of queues, on nodes with little memory."""
