@@ -10,6 +10,7 @@ import msgspec
 from consensual._handles.backend import Backend
 from consensual._handles.quota import wait_for_quota
 from consensual._parts import MARK
+from consensual.raft import parameters
 from consensual.raft.calls.bulk import PreparedCommand
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.errors import ProcessorFailed
@@ -45,6 +46,7 @@ class DecoratedMethod(Protocol):
     is_command: bool
     is_urgent: bool
     when: Callable[..., object] | None
+    unless: Callable[..., object] | None
 
     def pack(self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
         """Return the arguments of a call as JSON text."""
@@ -57,6 +59,9 @@ class DecoratedMethod(Protocol):
 
     def condition_key(self, text: str) -> Hashable:
         """Return a value that is equal for packed arguments whose conditions are always equal."""
+
+    def when_key(self, text: str) -> str:
+        """Like `condition_key`, for `when` alone."""
 
     def find_field_at(self, text: str, path: JsonPath) -> FieldKey | None:
         """Return the field at a place in packed arguments, if any; see `UnknownField`."""
@@ -126,12 +131,13 @@ class MethodCaller:
         seconds = backend.timeout if timeout is None else timeout
         try:
             if method.when is not None:
-                text = bytes(packed).decode()
+                text = parameters.encode(action, packed)  # raises `TooLarge` before any wait
                 send = partial(backend.execute, action + CONDITIONAL, packed)
                 group = method.condition_key(text)
+                family = None if method.unless is None else method.when_key(text)
                 result = await wait_for_quota(
                     lambda patience: backend.conditions.execute(
-                        action, text, send, patience, group, backend.timeout
+                        action, text, send, patience, group, backend.timeout, family
                     ),
                     backend,
                     timeout,

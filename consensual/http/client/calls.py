@@ -25,6 +25,7 @@ from consensual.http.client.protocol import (
     Watch,
 )
 from consensual.raft.calls.bulk import Round
+from consensual.raft.calls.places import WaitKind
 from consensual.raft.errors import (
     ConsensualError,
     InvalidParameters,
@@ -92,7 +93,7 @@ class PendingCall(Struct, eq=False):
     cluster: the id of the cluster to which the call was sent last.
     may_have_been_applied: the call was sent, but its response was lost or did not tell the outcome.
     error: why the last attempt was rejected.
-    seen, is_condition, place: those of a watch; see `protocol.Watch`, where `place` is `session`.
+    seen, wait_kind, line_session: those of a watch; see `NextResult` and `Watch.session`.
         Only a watch that waits for a change has `seen`.
     round: the commands of a bulk call. `sequence` is then that of the first one, and an attempt has
         all that have no outcome yet.
@@ -115,8 +116,8 @@ class PendingCall(Struct, eq=False):
     may_have_been_applied: bool = False
     error: ConsensualError | None = None
     seen: str = ''
-    is_condition: bool = False
-    place: int = 0
+    wait_kind: WaitKind = 'watch'
+    line_session: int = 0
     round: Round | None = None
     parts: tuple[Outcomes, ...] = ()
     is_urgent: bool = False
@@ -129,10 +130,15 @@ class PendingCall(Struct, eq=False):
 
 
 class CallsInFlight:
-    """Calls that were sent on the connection and have no response yet, by number."""
+    """Calls that were sent on the connection and have no response yet, by number.
+
+    A watch that waits counts as half a call. So even if all `places` are taken, a quarter of
+    `WINDOW` is left for other calls, and the sum stays below the limit of the node.
+    """
 
     def __init__(self) -> None:
         self._calls: dict[int, PendingCall] = {}
+        self._count = 0.0
         self._size = 0
 
     def __iter__(self) -> Iterator[PendingCall]:
@@ -143,26 +149,28 @@ class CallsInFlight:
 
     def has_room(self) -> bool:
         """Return whether `WINDOW` and `WINDOW_SIZE` allow another call."""
-        return len(self._calls) < WINDOW and self._size < WINDOW_SIZE
+        return self._count < WINDOW and self._size < WINDOW_SIZE
 
     def has_room_for(self, calls: Collection[PendingCall]) -> bool:
         """Return whether they allow all these calls."""
         size = self._size + sum(map(attrgetter('size'), calls))
-        return len(self._calls) + len(calls) <= WINDOW and size <= WINDOW_SIZE
+        return self._count + len(calls) <= WINDOW and size <= WINDOW_SIZE
 
     def has_reserve(self) -> bool:
         """Return whether they allow another urgent call."""
-        return len(self._calls) < RESERVE * WINDOW and self._size < RESERVE * WINDOW_SIZE
+        return self._count < RESERVE * WINDOW and self._size < RESERVE * WINDOW_SIZE
 
     def add(self, call: PendingCall) -> None:
         """Add a call that was given its number."""
         self._calls[call.number] = call
+        self._count += 0.5 if call.seen else 1
         self._size += call.size
 
     def pop(self, number: int) -> PendingCall | None:
         """Remove and return the call with that number, or None."""
         call = self._calls.pop(number, None)
         if call is not None:
+            self._count -= 0.5 if call.seen else 1
             self._size -= call.size
         return call
 
@@ -206,7 +214,14 @@ def _request_without_session(call: PendingCall, timeout: float) -> Request:
         if call.seen:  # it has no deadline; this limits only the time without a leader
             timeout = min(call.timeout * NODE_TIMEOUT_SHARE, TIMEOUT_LIMIT)
         return Watch(
-            call.number, call.name, call.text, call.seen, call.is_condition, timeout, call.place
+            call.number,
+            call.name,
+            call.text,
+            call.seen,
+            is_condition=call.wait_kind != 'watch',
+            timeout=timeout,
+            session=call.line_session,
+            is_extra=call.wait_kind == 'extra',
         )
     return Query(call.number, call.name, call.text, call.kind == 'linearizable query', timeout)
 

@@ -67,6 +67,7 @@ from consensual.http.client.unknown_fields import UnknownFields
 from consensual.raft import parameters as codec
 from consensual.raft.built_in import URGENT_COMMANDS
 from consensual.raft.calls.bulk import Round
+from consensual.raft.calls.places import WaitKind
 from consensual.raft.calls.retries import is_temporary
 from consensual.raft.calls.send_queue import SendQueue
 from consensual.raft.errors import (
@@ -147,7 +148,7 @@ class Dispatcher:
         timeout: float,
         *,
         seen: str = '',
-        is_condition: bool = False,
+        wait_kind: WaitKind = 'watch',
         round_: Round | None = None,
     ) -> PendingCall:
         """Return a new call, which is sent as soon as possible. Raises `ClientClosed`.
@@ -163,15 +164,15 @@ class Dispatcher:
         size = len(name) + len(text) if round_ is None else round_.size + LARGE_TEXT  # sent alone
         call = PendingCall(kind, name, text, size, timeout, deadline, owner.loop.create_future())
         call.seen = seen
-        call.is_condition = is_condition
+        call.wait_kind = wait_kind
         call.round = round_
         if kind == 'command':
             method = self.methods.get(name)
             call.is_urgent = name.endswith(URGENT_NAMES) if method is None else method.is_urgent
         else:
             call.is_urgent = kind in ('open session', 'status')
-        if is_condition and self._session is not None:
-            call.place = self._session.number
+        if wait_kind != 'watch' and self._session is not None:
+            call.line_session = self._session.number
         self._calls.add(call)
         self._submit(call)
         if self.on_start is not None:

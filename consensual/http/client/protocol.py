@@ -21,6 +21,7 @@ from consensual._net.framing import InvalidFrame
 from consensual.http.client.errors import ResultTooLarge
 from consensual.raft import errors
 from consensual.raft.calls.bulk import MAX_LENGTH as ROUND_LENGTH
+from consensual.raft.calls.places import WaitKind
 from consensual.raft.errors import ConsensualError, InvalidParameters
 from consensual.raft.handlers import declared_in, processor_failed
 from consensual.raft.parameters import SIZE_LIMIT as COMMAND_SIZE_LIMIT
@@ -51,7 +52,7 @@ RESPONSE_LIMIT = 5 * RESULT_LIMIT  # a character takes up to 4 bytes
 CALL_LIMIT, SIZE_LIMIT = 4096, 16 << 20
 """Largest number of concurrent calls on one connection, and of characters of their parameters.
 
-A client uses at most half of both; see `calls`.
+A client stays below both; see `calls`.
 """
 
 
@@ -119,6 +120,7 @@ class Watch(Struct, array_like=True, frozen=True, gc=False, tag=6):
     The response is that result. `timeout` limits only the time without a leader.
 
     session: that of the client, by which it has its place in the line of a condition; 0 for none.
+    is_extra: see `raft.calls.places`. Nodes before release 5 ignore it.
     """
 
     number: int
@@ -128,6 +130,14 @@ class Watch(Struct, array_like=True, frozen=True, gc=False, tag=6):
     is_condition: bool
     timeout: float
     session: int = 0
+    is_extra: bool = False
+
+    @property
+    def kind(self) -> WaitKind:
+        """The kind of place that it needs while it waits."""
+        if not self.is_condition:
+            return 'watch'
+        return 'extra' if self.is_extra else 'condition'
 
 
 class Unwatch(Struct, array_like=True, frozen=True, gc=False, tag=7):

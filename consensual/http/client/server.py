@@ -659,7 +659,7 @@ class _Client:
             watch.parameters,
             watch.seen,
             watch.timeout,
-            is_condition=watch.is_condition,
+            kind=watch.kind,
             session=watch.session,
         )
         return msgspec.Raw(result.encode())

@@ -4,13 +4,14 @@ from asyncio import CancelledError
 
 from consensual.http.client.calls import WINDOW, WatchInterrupted, check_name
 from consensual.http.client.dispatcher import Dispatcher
+from consensual.raft.calls.places import Places, WaitKind
 from consensual.raft.calls.waiting import digest
 from consensual.raft.errors import (
     TooManyWaiting,
 )
 
 WATCH_LIMIT = WINDOW // 2
-"""Maximum number of watches of a client. The rest of `WINDOW` remains for other calls."""
+"""Maximum number of waiting calls of each kind that a client has on its node; see `places`."""
 
 
 SHORTEST_READ = 0.5
@@ -22,10 +23,10 @@ class ClientWatches:
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
-        self._watch_count = 0
+        self._places = Places()
 
     async def next_result(
-        self, name: str, text: str, seen: str, timeout: float, *, is_condition: bool
+        self, name: str, text: str, seen: str, timeout: float, *, kind: WaitKind
     ) -> str:
         """Wait for another result; see `NextResult`.
 
@@ -33,35 +34,39 @@ class ClientWatches:
         is read instead, as any query is: with retries, for the rest of the timeout.
         """
         check_name(name)
-        if self._watch_count >= WATCH_LIMIT:
-            raise TooManyWaiting(
-                f'this client has {WATCH_LIMIT} watches, which is the limit: share one watch '
-                'between tasks, or use more clients'
-            )
-        self._watch_count += 1
+        if not seen:
+            return await self._watch(name, text, '', timeout, kind)
+        if not self._places.take(kind, len(text), WATCH_LIMIT):
+            raise _too_many(kind)
         try:
             while True:
-                remaining = timeout
-                if seen:
-                    try:
-                        return await self._watch(name, text, seen, timeout, is_condition)
-                    except WatchInterrupted as interruption:
-                        remaining = max(timeout - interruption.elapsed, min(timeout, SHORTEST_READ))
-                result = await self._watch(name, text, '', remaining, is_condition)
+                try:
+                    return await self._watch(name, text, seen, timeout, kind)
+                except WatchInterrupted as interruption:
+                    remaining = max(timeout - interruption.elapsed, min(timeout, SHORTEST_READ))
+                result = await self._watch(name, text, '', remaining, kind)
                 if digest(result) != seen:
                     return result
         finally:
-            self._watch_count -= 1
+            self._places.free(kind, len(text))
 
-    async def _watch(
-        self, name: str, text: str, seen: str, timeout: float, is_condition: bool
-    ) -> str:
-        call = self._dispatcher.start(
-            'watch', name, text, timeout, seen=seen, is_condition=is_condition
-        )
+    async def _watch(self, name: str, text: str, seen: str, timeout: float, kind: WaitKind) -> str:
+        call = self._dispatcher.start('watch', name, text, timeout, seen=seen, wait_kind=kind)
         try:
             result: str = await call.future
         except CancelledError:
             self._dispatcher.cancel(call)
             raise
         return result
+
+
+def _too_many(kind: WaitKind) -> TooManyWaiting:
+    if kind == 'watch':
+        return TooManyWaiting(
+            f'this client has {WATCH_LIMIT} watches, which is the limit: share one watch between '
+            'tasks, or use more clients'
+        )
+    return TooManyWaiting(
+        f'this client waits for {WATCH_LIMIT} different conditions, which is the limit: wait for '
+        'fewer at a time, or use more clients'
+    )

@@ -10,6 +10,7 @@ kind it is, and a version that adds a condition is activated like one that adds 
 from asyncio import Future, get_running_loop, sleep, timeout_at
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
+from dataclasses import dataclass
 from functools import partial
 from hashlib import blake2b
 from inspect import isawaitable
@@ -17,6 +18,7 @@ from math import inf
 from typing import Any, Protocol, Self
 
 from consensual.raft import parameters as codec
+from consensual.raft.calls.places import Siblings, WaitKind
 from consensual.raft.errors import ClusterError, ConsensualError, InvalidParameters, TooManyWaiting
 
 CONDITIONAL = '?'
@@ -45,10 +47,11 @@ class NextResult(Protocol):
     text: the parameters, as JSON text.
     seen: the `digest` of the known result; '' for the present result.
     timeout: seconds for which there may be no leader.
+    kind: 'watch' for a query; see `places`.
     """
 
     def __call__(
-        self, name: str, text: str, seen: str, timeout: float, *, is_condition: bool
+        self, name: str, text: str, seen: str, timeout: float, *, kind: WaitKind
     ) -> Awaitable[str]:
         """Wait for the result."""
 
@@ -80,7 +83,7 @@ class QueryResults:
 
     async def __anext__(self) -> Any:
         result = await self._next_result(
-            self._name, self._text, self._seen, self._timeout, is_condition=False
+            self._name, self._text, self._seen, self._timeout, kind='watch'
         )
         self._seen = digest(result)
         return codec.decode(result)
@@ -168,6 +171,21 @@ class _LocalLine:
                 turn.set_result(self._is_checking)
 
 
+@dataclass(slots=True, eq=False)
+class _Call:
+    """A conditional call; see `Conditions.execute` for the fields.
+
+    siblings: set while its present attempt is one of them, which begins when it has to wait.
+    """
+
+    action: str
+    text: str
+    family: Hashable
+    send: Send
+    attempt_time: float
+    siblings: Siblings | None = None
+
+
 class Conditions:
     """Sends the conditional commands of one node or client when their conditions hold.
 
@@ -193,6 +211,7 @@ class Conditions:
         self._lines: dict[Hashable, _LocalLine] = {}
         # Lines with a streak and no caller, by the hashes of their keys: a key can have 1 MiB.
         self._idle: OrderedDict[int, _LocalLine] = OrderedDict()
+        self._siblings: dict[Hashable, Siblings] = {}  # by `_Call.family`
         self._count = 0
 
     def __len__(self) -> int:
@@ -206,12 +225,14 @@ class Conditions:
         timeout: float | None,
         group: Hashable = None,
         attempt_time: float | None = None,
+        family: Hashable = None,
     ) -> Any:
         """Wait until a command was applied, and return its result; see `Node.execute_when`.
 
         text: its parameters, as JSON text.
         group: equal for calls of this command whose conditions are always equal. Default: `text`.
         attempt_time: seconds for one attempt, instead of the default.
+        family: like `group`, for `when` alone. Default: `group`.
         """
         _check_patience(timeout)
         if self._count >= LIMIT:
@@ -226,7 +247,9 @@ class Conditions:
             if timeout == 0:
                 outcome = await send(timeout=attempt_time)
             else:
-                outcome = await self._repeat(line, action, text, send, timeout, attempt_time)
+                family = key if family is None else (action, family)
+                call = _Call(action, text, family, send, attempt_time)
+                outcome = await self._repeat(line, call, timeout)
         finally:
             self._count, line.callers = self._count - 1, line.callers - 1
             if not line.callers:
@@ -255,55 +278,62 @@ class Conditions:
             if len(self._idle) > MAX_STREAKS:
                 self._idle.popitem(last=False)
 
-    async def _repeat(
-        self,
-        line: _LocalLine,
-        action: str,
-        text: str,
-        send: Send,
-        timeout: float | None,
-        attempt_time: float,
-    ) -> Any:
+    async def _repeat(self, line: _LocalLine, call: _Call, timeout: float | None) -> Any:
         """Return the outcome of the first attempt that was applied; None after the timeout."""
-        clock = get_running_loop().time
-        deadline = None if timeout is None else clock() + timeout
-        check, has_tried = partial(self._wait_until_true, line, action, text), False
+        clock = line.loop.time
+        deadline = inf if timeout is None else clock() + timeout
+        is_first = True
         while True:
             try:
-                async with timeout_at(deadline) as limit:
-                    await line.enter(check)
-            except TimeoutError:
-                if not limit.expired():
-                    raise
-                if has_tried or line.is_blocked or not self._find_overtime():
+                if not await self._wait_for_turn(line, call, deadline, is_first=is_first):
                     return None
-                # The condition may have held all the time. A short timeout must not do less than 0.
-                line.in_flight += 1
-            outcome, has_tried = None, True
-            try:
-                remaining = inf if deadline is None else deadline - clock()
-                seconds = min(attempt_time, max(remaining, self._find_overtime()))
-                if seconds <= 0:
-                    return None
-                outcome, line.error = await send(timeout=seconds), None
-            except ClusterError as error:  # nothing was applied
-                line.error = error
-                await self._pause_after(error)
+                outcome = await self._attempt(line, call, deadline)
             finally:
-                line.streak = 0 if outcome is None else line.streak + 1
-                line.leave()
-            if outcome is not None:
+                # Not before the outcome, or all siblings would be woken for one free slot.
+                self._leave_siblings(call)
+            if outcome is not None or deadline <= clock():
                 return outcome
-            if deadline is not None and deadline <= clock():
-                return None
+            is_first = False
 
-    async def _wait_until_true(self, line: _LocalLine, action: str, text: str) -> None:
+    async def _wait_for_turn(
+        self, line: _LocalLine, call: _Call, deadline: float, *, is_first: bool
+    ) -> bool:
+        """Return True when the caller must make an `_attempt`, and False if its time is up."""
+        try:
+            async with timeout_at(None if deadline == inf else deadline) as limit:
+                await line.enter(partial(self._wait_until_true, line, call))
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            if not is_first or line.is_blocked or not self._find_overtime():
+                return False
+            # The condition may have held all the time. A short timeout must not do less than 0.
+            line.in_flight += 1
+        return True
+
+    async def _attempt(self, line: _LocalLine, call: _Call, deadline: float) -> Any:
+        """Send the command once, and end the turn. Return None unless it was applied."""
+        outcome = None
+        try:
+            available = max(deadline - line.loop.time(), self._find_overtime())
+            if available > 0:
+                outcome = await call.send(timeout=min(call.attempt_time, available))
+                line.error = None
+        except ClusterError as error:  # nothing was applied
+            line.error = error
+            await self._pause_after(error)
+        finally:
+            line.streak = 0 if outcome is None else line.streak + 1
+            line.leave()
+        return outcome
+
+    async def _wait_until_true(self, line: _LocalLine, call: _Call) -> None:
         """Return when the condition holds on a node, and this process has its turn."""
         seen = ''
         while seen != HOLDS:
             has_waited = bool(seen)
             try:
-                seen = await self._next_result(action, text, seen, self._timeout, is_condition=True)
+                seen = await self._check(call, seen)
             except ClusterError as error:
                 line.is_blocked, line.streak = True, 0
                 await self._pause_after(error)
@@ -312,6 +342,30 @@ class Conditions:
             if has_waited or seen != HOLDS:
                 line.streak, line.error = 0, None
         line.trusted_until = line.loop.time() + self._trust_time
+
+    async def _check(self, call: _Call, seen: str) -> str:
+        """Return the present result of the condition; with `seen`, wait for another."""
+        ask = partial(self._next_result, call.action, call.text, seen, self._timeout)
+        if not seen:
+            return await ask(kind='condition')
+        if call.family not in self._siblings:
+            self._siblings[call.family] = Siblings()
+        call.siblings = self._siblings[call.family]
+        while True:
+            kind = await call.siblings.choose_place(call)
+            try:
+                return await ask(kind=kind)
+            except TooManyWaiting:
+                if kind != 'extra':
+                    raise
+            await call.siblings.wait_after_refusal(call)
+
+    def _leave_siblings(self, call: _Call) -> None:
+        if call.siblings is not None:
+            call.siblings.leave(call)
+            if not call.siblings:
+                del self._siblings[call.family]
+            call.siblings = None
 
     async def _pause_after(self, error: ConsensualError) -> None:
         """Wait a moment after a temporary error. Raise any other one."""

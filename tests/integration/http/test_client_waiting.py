@@ -77,10 +77,12 @@ async def test_watch_that_is_cancelled_or_times_out_leaves_nothing_on_the_node()
 async def test_watches_beyond_the_limit_are_refused_and_commands_go_on() -> None:
     async with served(Shelf) as (nodes, client):
         shelf = client.object(Shelf)
-        tasks = [asyncio.create_task(collect(client.watch(shelf.count), [])) for _ in range(1024)]
+        surplus, *watches = (client.watch(shelf.count) for _ in range(1025))
+        await asyncio.gather(*map(anext, [surplus, *watches]))
+        tasks = [asyncio.create_task(collect(each, [])) for each in watches]
         await until(lambda: count_watches(nodes) == 1024)
         with pytest.raises(TooManyWaiting, match='1024 watches'):
-            await anext(client.watch(shelf.count))
+            await anext(surplus)
         await shelf.add(0)
         for task in tasks:
             task.cancel()

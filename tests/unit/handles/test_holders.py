@@ -162,10 +162,10 @@ async def test_cancelled_call_ends_without_another_run_and_frees_its_lock(work) 
         await work()
 
     async with one_node() as cluster:
-        call = asyncio.create_task(cluster.run_exclusively('x', job, every=1))
+        call = asyncio.create_task(cluster.run_exclusively('x', job, every=1, grace=10))
         await asyncio.sleep(1)
         call.cancel()
-        await asyncio.wait([call], timeout=61)
+        await asyncio.wait([call], timeout=11)
         assert (call.cancelled(), len(tokens)) == (True, 1)
         async with cluster.lock('x', timeout=0):
             pass
@@ -196,7 +196,7 @@ async def test_cleanup_of_a_job_finishes_if_all_tasks_are_cancelled() -> None:
 @pytest.mark.parametrize(
     ('options', 'is_cut_off', 'expected'),
     [
-        ({}, False, [0, 60, 70]),
+        pytest.param({}, False, [0, 60, 70], marks=pytest.mark.more),
         ({'grace': 2}, False, [0, 2, 12]),
         ({}, True, [0, 8, 18]),  # the lock is lost after 8 s
         ({'grace': 12}, True, [0, 8, 18]),

@@ -15,6 +15,7 @@ from msgspec import json
 
 from consensual.raft import parameters
 from consensual.raft.calls.bulk import Round
+from consensual.raft.calls.places import WaitKind
 from consensual.raft.core.log import Command
 from consensual.raft.driver.requests.command_check import refusal_of
 from consensual.raft.driver.requests.commands import PendingCommand
@@ -207,7 +208,7 @@ class ClientSessions:
         seen: str,
         timeout: float,
         *,
-        is_condition: bool,
+        kind: WaitKind,
         session: int | None = None,
     ) -> str:
         """Wait for another result of a query or condition; see `waiting.NextResult`.
@@ -222,6 +223,7 @@ class ClientSessions:
         """
         run = await self._lifecycle.running()
         forbid_in_handler('a watch')
+        is_condition = kind != 'watch'
         if is_condition:
             read, unless = self._find_conditions(name, text)
         else:
@@ -236,14 +238,17 @@ class ClientSessions:
         if not is_condition:
             return await run.watches.wait(('query', name, text), read, seen, timeout)
         session = run.command_requests.own_session if session is None else session
+        wait = partial(
+            run.watches.wait_in_line, name, text, session, read, unless, seen, timeout, kind
+        )
         try:
-            return await run.watches.wait_in_line(name, text, session, read, unless, seen, timeout)
+            return await wait()
         except Exception as error:
             if isinstance(error, ClusterError | NodeStopped):
                 raise
         # The condition may have read old state: one without an account that was just opened.
         await self.begin_read(timeout)
-        return await run.watches.wait_in_line(name, text, session, read, unless, seen, timeout)
+        return await wait()
 
     @property
     def watch_count(self) -> int:

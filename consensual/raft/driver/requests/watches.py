@@ -17,12 +17,14 @@ So while it has watches and applies nothing, it checks that the leader hears it.
 from asyncio import Future
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator
+from contextlib import contextmanager
 from math import inf
 from time import perf_counter
 from typing import Any
 
 from consensual._host.scheduling import Timer
 from consensual.raft.built_in import OPEN_LEASE, RENEW_LEASES
+from consensual.raft.calls.places import Places, WaitKind
 from consensual.raft.calls.waiting import HOLDS, HOLDS_FOR_OTHERS, digest
 from consensual.raft.core.events import WatchChanged
 from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reply, Request
@@ -35,7 +37,7 @@ from consensual.raft.errors import ConsensualError, NoLeader, NotMember, TooMany
 from consensual.raft.overview import Gauge, Problem
 
 LIMIT = 10_000
-"""Maximum number of calls that wait on one node."""
+"""Maximum number of calls of each kind that wait on one node; see `calls.places`."""
 
 MAX_LOOP_TIME = 0.005
 """Seconds for which the functions may block the event loop at a time."""
@@ -141,7 +143,8 @@ class Watches(Component):
     def __init__(self, runtime: RaftRuntime) -> None:
         self._runtime, self._applier = runtime, runtime.applier
         self._watches: dict[Hashable, _Watch] = {}
-        self._count = 0
+        self._count = 0  # of all calls, also those that only ask
+        self._places = Places()
         self._queries, self._conditions = _Lane(QUICK_BURST), _Lane(QUICK_BURST)
         self._slow = _Lane(SLOW_BURST)
         self._lanes = self._conditions, self._queries, self._slow
@@ -183,9 +186,9 @@ class Watches(Component):
 
         Raises the exception of `read`, `TooManyWaiting`, `NotMember`, and what stops the node.
         """
-        self._check_room()
-        watch = self._watches.get(key) or self._add(key, read, None)
-        return await self._wait(watch, seen, timeout, 0, None)
+        with self._place('watch', 0, seen):
+            watch = self._watches.get(key) or self._add(key, read, None)
+            return await self._wait(watch, seen, timeout, 0, None)
 
     async def wait_in_line(
         self,
@@ -196,15 +199,16 @@ class Watches(Component):
         unless: Exemption | None,
         seen: str,
         timeout: float,
+        kind: WaitKind,
     ) -> str:
         """Like `wait` for the condition of a command, but it `HOLDS` only in the caller's turn.
 
         session: the one in which the caller will send the command; 0 if that is not known.
         """
-        self._check_room()
-        key = self._lines.key_of(action, text)
-        watch = self._watches.get(key) or self._add(key, read, self._lines.open(key))
-        return await self._wait(watch, seen, timeout, session, unless)
+        with self._place(kind, len(text), seen):
+            key = self._lines.key_of(action, text)
+            watch = self._watches.get(key) or self._add(key, read, self._lines.open(key))
+            return await self._wait(watch, seen, timeout, session, unless)
 
     def inspect(self) -> Iterator[Problem | Gauge]:
         """Yield how much watches are delayed and refused, and whether that is a problem."""
@@ -219,16 +223,33 @@ class Watches(Component):
             text = f'{name} has refused watches, because it had {LIMIT}, which is the limit.'
             yield Problem('watches', text, 'Share watches between tasks, or use more nodes.')
 
-    def _check_room(self) -> None:
+    @contextmanager
+    def _place(self, kind: WaitKind, size: int, seen: str) -> Iterator[None]:
+        """Hold a place for a call, unless it only asks for the present result."""
         self._runtime.raise_if_stopped()
         if self._is_removed:
             raise self._removal_error()
-        if self._count >= LIMIT:
-            self._refusals, self._refused_at = self._refusals + 1, self._runtime.loop.time()
-            raise TooManyWaiting(
-                f'{LIMIT} calls watch or wait on {self._runtime.address.id}, which is the limit: '
-                'share one watch between tasks, or use more nodes'
+        if seen and not self._places.take(kind, size, LIMIT):
+            raise self._refuse(kind)
+        try:
+            yield
+        finally:
+            if seen:
+                self._places.free(kind, size)
+
+    def _refuse(self, kind: WaitKind) -> TooManyWaiting:
+        if kind != 'extra':  # which queues at its caller, so nothing has failed
+            self._refusals += 1
+            self._refused_at = self._runtime.loop.time()
+        where = f'on {self._runtime.address.id}, which is the limit'
+        if kind == 'watch':
+            return TooManyWaiting(
+                f'{LIMIT} calls watch {where}: share one watch between tasks, or use more nodes'
             )
+        return TooManyWaiting(
+            f'{LIMIT} calls wait for conditions {where}: wait for fewer different ones at a time, '
+            'or use more nodes'
+        )
 
     def _add(self, key: Hashable, read: Read, line: Line | None) -> _Watch:
         watch = self._watches[key] = _Watch(key, read, line, self._costs.pop(hash(key), 0.0))

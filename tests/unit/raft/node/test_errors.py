@@ -63,7 +63,9 @@ async def _(cluster: Cluster) -> Any:
 @raises(errors.TooManyWaiting, 'which is the limit: share one watch')
 async def _(cluster: Cluster) -> Any:
     with patch('consensual.raft.driver.requests.watches.LIMIT', 0):
-        await anext(cluster['b'].watch_query('entries'))
+        results = cluster['b'].watch_query('entries')
+        await anext(results)
+        await anext(results)
 
 
 @raises(errors.LeaseLost, 'was not renewed in time.*Open a new lease')

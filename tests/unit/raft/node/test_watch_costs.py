@@ -98,6 +98,8 @@ async def test_pause_of_the_process_during_a_quick_watch_does_not_delay_it() -> 
 async def test_refused_watch_is_a_problem(monkeypatch) -> None:
     monkeypatch.setattr('consensual.raft.driver.requests.watches.LIMIT', 0)
     async with one_node(Shelf()) as cluster:
+        counts = cluster.watch(cluster.state.count)
+        await anext(counts)
         with pytest.raises(TooManyWaiting):
-            await anext(cluster.watch(cluster.state.count))
+            await anext(counts)
         assert 'watches' in [problem.kind for problem in cluster.node.problems()]

@@ -1,0 +1,94 @@
+"""The limits for calls that wait on a node for a change. Nodes and clients both count them.
+
+Each kind has places of its own, so none can keep out the calls that would end its wait:
+
+    watch      waits for another result of a query
+    condition  waits until the `when` of a command holds
+    extra      waits for a `when` for which its process has a place already, but with other
+               arguments for `unless`, as a `put` with another key does
+
+A call that only asks for the present result needs no place. An extra call that finds none does not
+fail: it queues in its own process; see `Siblings`.
+"""
+
+from asyncio import Future, get_running_loop
+from collections import Counter, OrderedDict
+from typing import Literal
+
+WaitKind = Literal['watch', 'condition', 'extra']
+
+EXTRA_SIZE = 1 << 22
+"""Characters that the parameters of all extra calls may have together. They use the same memory as
+the commands that they wait for, so they must not fill it."""
+
+
+class Places:
+    """The places that are taken on one node or client. A size is that of a call's parameters."""
+
+    def __init__(self) -> None:
+        self._counts = Counter[WaitKind]()
+        self._sizes = Counter[WaitKind]()
+
+    def take(self, kind: WaitKind, size: int, limit: int) -> bool:
+        """Take one of the `limit` places of a kind. Return False if none is free."""
+        is_too_large = kind == 'extra' and self._sizes[kind] + size > EXTRA_SIZE
+        if is_too_large or self._counts[kind] >= limit:
+            return False
+        self._counts[kind] += 1
+        self._sizes[kind] += size
+        return True
+
+    def free(self, kind: WaitKind, size: int) -> None:
+        """Give a place back."""
+        self._counts[kind] -= 1
+        self._sizes[kind] -= size
+
+
+class Siblings:
+    """The attempts of one process that wait for the same `when`, and differ only in `unless`.
+
+    One has the place of the condition, and the others ask for extra places. Those that get none
+    queue here, where their `unless` is not watched. Each attempt that ends lets the next one try.
+    The queue always moves, because the place of the condition is passed on, too.
+    """
+
+    def __init__(self) -> None:
+        self._first: object = None  # the attempt with the place of the condition
+        self._placed: set[object] = set()  # those that have a place, or may ask for one
+        self._queued: OrderedDict[object, Future[None]] = OrderedDict()
+
+    def __len__(self) -> int:
+        return len(self._placed) + len(self._queued)
+
+    async def choose_place(self, attempt: object) -> WaitKind:
+        """Return the kind of place to ask for. The attempt must call `leave` at its end."""
+        if self._queued and attempt not in self._placed:
+            await self._queue(attempt)
+        self._placed.add(attempt)
+        if self._first is None:
+            self._first = attempt
+        return 'condition' if self._first is attempt else 'extra'
+
+    async def wait_after_refusal(self, attempt: object) -> None:
+        """Wait until it is worth asking for a place again."""
+        if self._first is not None:  # otherwise it has ended meanwhile, and its place is free
+            self._placed.remove(attempt)
+            await self._queue(attempt)
+
+    def _queue(self, attempt: object) -> Future[None]:
+        self._queued[attempt] = get_running_loop().create_future()
+        return self._queued[attempt]
+
+    def leave(self, attempt: object) -> None:
+        """Remove an attempt. If it had a place, wake the next one."""
+        self._queued.pop(attempt, None)
+        if attempt not in self._placed:
+            return
+        self._placed.remove(attempt)
+        if self._first is attempt:
+            self._first = None
+        if self._queued:
+            successor, turn = self._queued.popitem(last=False)
+            self._placed.add(successor)  # if it was cancelled, it passes the place on as it leaves
+            if not turn.done() and not turn.get_loop().is_closed():
+                turn.set_result(None)
