@@ -4,7 +4,6 @@ import inspect
 import sys
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from copy import copy, deepcopy
-from dataclasses import replace
 from functools import cached_property, partial
 from math import isfinite
 from operator import attrgetter
@@ -20,7 +19,7 @@ from consensual.objects.codec.arguments import Arguments, add_flag
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.inspection import seal
-from consensual.objects.codec.rules import CURRENT, LEGACY, PLAIN_RESULTS, Rules
+from consensual.objects.codec.rules import CURRENT, Rules, rules_of_running_command
 from consensual.objects.exceptions import DeclaredExceptions, Raises
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.upgrades.legacy_refusals import find_field_in_message
@@ -39,9 +38,6 @@ _NOT_AWAITED = frozenset(
     )
 )
 """The special methods whose result Python drops or uses itself, so that nobody can await it."""
-
-_STRICT = replace(CURRENT, has_schemas=False)
-"""Refuses unknown fields. A client does not compare its schema with that of the nodes."""
 
 
 class Method:
@@ -256,7 +252,7 @@ class Method:
     def _bind_condition(
         self, condition: Any, names: tuple[str, ...], root: object, path: str
     ) -> Callable[[Any], object]:
-        holds = self._exceptions.catching(condition)
+        holds = self._exceptions.catching(condition, is_condition=True)
         find = attrgetter(path) if path else lambda _: root
         return lambda packed: holds(find(root), **{name: getattr(packed, name) for name in names})
 
@@ -284,9 +280,8 @@ class Method:
         """Return copies, as a node would get them. Raises `InvalidParameters`."""
         if self._has_type_variables:  # outside of a cluster, the holder's annotation is not known
             return {name: deepcopy(value) for name, value in values.items()}
-        packer, call = self.packer, current_handler.get()
-        is_old_entry = call is not None and call.is_active and call.protocol_version < 4
-        rules = LEGACY if is_old_entry else CURRENT
+        packer = self.packer
+        rules = rules_of_running_command()
         try:
             text = packer.encode(packer.type(**values), rules, is_complete=True)
             copies = packer.restore(text.decode(), rules)
@@ -403,10 +398,10 @@ class Method:
 
     def _write_result(self, result: object, packed: object, active: Rules) -> Any:
         if type(packed) is not self.packer.exact_type:
-            return self.result.write_result(result, active if active.is_legacy else PLAIN_RESULTS)
+            return self.result.write_result(result, active.for_plain_results)
         if self.result.type is float and type(result) is float and not isfinite(result):
             return repr(result)
-        return self.result.write_result(result, CURRENT.for_results)
+        return self.result.write_result(result, active.at_least_version_4.for_results)
 
     def unpack_result(self, result: Any) -> Any:
         """Convert a result from JSON types (see `bind`) to the type of its annotation."""
@@ -415,7 +410,8 @@ class Method:
         if self.result.type is float and result in ('inf', '-inf', 'nan'):
             return float(result)
         if self._is_strict:
-            return self.result.restore(msgspec.json.encode(result), _STRICT)
+            # A client does not compare its schema with that of the nodes.
+            return self.result.restore(msgspec.json.encode(result), CURRENT.refusing_unknown_fields)
         return self.result.read_result(result)
 
 
