@@ -19,11 +19,15 @@ from msgspec.structs import asdict
 from consensual.objects.codec.canonical import can_lack_defaults
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.forms import encode
+from consensual.objects.codec.marks import may_have_zone
 from consensual.objects.codec.rules import CURRENT, LEGACY, UNMARKED, Rules
 
 EXACT = '$exact'
 
 _START = f'{{"{EXACT}":true'
+
+_RESERVED_KEY = '"$'
+"""How the keys of the flag and of the marks of fields begin. msgspec alone would drop the marks."""
 
 
 def add_flag(text: str) -> str:
@@ -69,7 +73,7 @@ class Arguments:
 
     def needs_flag(self, text: bytes) -> bool:
         """Return False if a result of `encode` means the same without `EXACT`, to all releases."""
-        return self._is_special or (self._form.has_zones and b']"' in text)
+        return self._is_special or (self._form.has_zones and may_have_zone(text))
 
     def _as_exact(self, arguments: Struct) -> Struct:
         return self.exact_type(**asdict(arguments))
@@ -116,7 +120,12 @@ class Arguments:
 
     def restore(self, text: str | bytes, rules: Rules = CURRENT) -> Struct:
         """Return the arguments of a log entry."""
-        if self._is_native and rules.has_schemas and type(text) is str and '"$' not in text:
+        if (
+            self._is_native
+            and rules.has_schemas
+            and type(text) is str
+            and _RESERVED_KEY not in text
+        ):
             try:  # the fast path, without flag and marks
                 arguments: Struct = self._form.decode(text)
             except ValidationError:
@@ -126,7 +135,7 @@ class Arguments:
         text, is_exact = split_flag(text)
         if not is_exact:
             return self._copier.restore(text, rules)
-        if self._is_native and '"$' not in text:
+        if self._is_native and _RESERVED_KEY not in text:
             try:
                 return self._exact_decoder.decode(text)
             except ValidationError:

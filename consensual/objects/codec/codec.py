@@ -17,10 +17,10 @@ from msgspec import UNSET, ValidationError, convert
 from consensual.objects.codec.annotations import UnknownType, find_form
 from consensual.objects.codec.forms import ENCODING_ERRORS, Form, Misfit, decode, encode, explain
 from consensual.objects.codec.legacy import LegacyWriter
+from consensual.objects.codec.marks import may_have_field_marks, may_have_nan, may_have_zone
 from consensual.objects.codec.plain import find_plain_test
 from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.decimal_context import FindContext, run_in
-from consensual.raft.schema.types import MARKS
 
 T = TypeVar('T')
 
@@ -176,7 +176,9 @@ class Copier(Generic[T]):
         except ValueError as error:
             # A factory may have made what only has the right text, such as a UUID for a `str`.
             with suppress(*ENCODING_ERRORS):
-                if self.form.is_native and not (self.form.has_marked_fields or ']"' in text):
+                if self.form.is_native and not (
+                    self.form.has_marked_fields or may_have_zone(text.encode())
+                ):
                     return self._write(self.restore(encode(value), rules), rules).decode()
             raise error from None
 
@@ -217,8 +219,8 @@ class Copier(Generic[T]):
         if rules.is_legacy and not rules.is_new:
             return self._legacy.try_decoder(text, rules)
         if (
-            MARKS.encode() in text
-            or b'NaN' in text
+            may_have_field_marks(text)
+            or may_have_nan(text)
             or (rules.is_untyped and form.has_marked_fields)
         ):
             return UNSET

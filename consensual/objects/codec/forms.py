@@ -17,8 +17,8 @@ import msgspec
 from msgspec import Raw
 
 from consensual.objects.codec.canonical import fill_in_defaults
+from consensual.objects.codec.marks import may_have_field_marks, may_have_nan
 from consensual.objects.codec.rules import Rules
-from consensual.raft.schema.types import MARKS
 
 T = TypeVar('T')
 
@@ -265,11 +265,11 @@ class Form:
         if rules.is_untyped and self.has_marked_fields:
             return False
         if self.has_records:
-            if rules.has_marks and MARKS.encode() in text:
+            if rules.has_marks and may_have_field_marks(text):
                 return False
             if rules.refuses_unknown_fields and encode(value) != text:
                 return False
-        if rules.is_new and self.has_decimals and b'NaN' in encode(value):
+        if rules.is_new and self.has_decimals and may_have_nan(encode(value)):
             return False
         return not (rules.keeps_numbers and self.has_floats) or self._is_kept(value, text)
 
