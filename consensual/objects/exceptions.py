@@ -90,7 +90,7 @@ class DeclaredClass:
         size = len(json.encode(data))
         if size > SIZE_LIMIT:
             raise ValueError(f'it has {size} bytes as JSON, and the limit is {SIZE_LIMIT}')
-        if rules.copies_plain_attributes:
+        if rules.version.copies_plain_attributes:
             self._add_unannotated(error, data, room=SIZE_LIMIT - size)
         return json.encode(data).decode()
 

@@ -20,7 +20,7 @@ from consensual.objects.codec.canonical import can_lack_defaults
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.forms import encode
 from consensual.objects.codec.marks import may_have_zone
-from consensual.objects.codec.rules import CURRENT, LEGACY, UNMARKED, Rules
+from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
 
 EXACT = '$exact'
 
@@ -122,7 +122,7 @@ class Arguments:
         """Return the arguments of a log entry."""
         if (
             self._is_native
-            and rules.has_schemas
+            and rules.version.has_schemas
             and type(text) is str
             and _RESERVED_KEY not in text
         ):
@@ -178,9 +178,9 @@ class Arguments:
         try:
             return copier.encode(arguments, LEGACY).decode()
         except ValueError:  # perhaps only because `==` is the wrong question
-            plain = copier.describe(arguments, UNMARKED)
+            plain = copier.describe(arguments, CURRENT.unmarked)
             copy = copier.restore(copier.complete(plain.decode(), LEGACY), LEGACY)
-            if copier.describe(copy, UNMARKED) != plain:
+            if copier.describe(copy, CURRENT.unmarked) != plain:
                 raise
         return (encode(copy) if self._form.is_native else plain).decode()
 

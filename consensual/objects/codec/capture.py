@@ -116,7 +116,7 @@ class StateCopier(Copier[T]):
         self, form: Record, value: object, comparison: Comparison, rules: Rules, place: str
     ) -> Divided | None:
         is_kept = rules.keeps_numbers or not self.form.is_native
-        if rules.has_schemas or is_kept:
+        if rules.version.has_schemas or is_kept:
             fill_in_own_defaults(value, as_they_are=is_kept)
         if not (items := read_fields(form, value)):
             return None
@@ -194,7 +194,7 @@ class StateCopier(Copier[T]):
                 runs[-1] += decode(self._view_chunk(part, comparison.check_chunk, rules, place))
                 yield STEP
             are_strings = are_strings and {*map(type, runs[-1])} == {str}
-        key = None if are_strings else encode_sorted if rules.has_schemas else encode
+        key = None if are_strings else encode_sorted if rules.version.has_schemas else encode
         for run in runs:
             run.sort(key=key, reverse=True)
             yield STEP

@@ -201,7 +201,7 @@ class Copier(Generic[T]):
     def _read(self, text: bytes, rules: Rules) -> T:
         form = self.form
         value: T
-        if form.is_native and (form.has_hooks or (rules.is_legacy and not rules.has_schemas)):
+        if form.is_native and (form.has_hooks or (rules.is_legacy and rules.may_lack_defaults)):
             with suppress(Exception):  # of a hook; the form reports the other errors again
                 if (value := self._try_decoder(text, rules)) is not UNSET:
                     return value
@@ -216,12 +216,12 @@ class Copier(Generic[T]):
         form = self.form
         if form.has_hidden_defaults and rules.refuses_unknown_fields:
             return UNSET
-        if rules.is_legacy and not rules.is_new:
+        if rules.is_legacy and not rules.purpose.is_new:
             return self._legacy.try_decoder(text, rules)
         if (
             may_have_field_marks(text)
             or may_have_nan(text)
-            or (rules.is_untyped and form.has_marked_fields)
+            or (rules.purpose.is_untyped and form.has_marked_fields)
         ):
             return UNSET
         value = form.decode(text)

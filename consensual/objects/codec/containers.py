@@ -87,7 +87,7 @@ class Collection(Form):
 
     def _check_stored_length(self, length: int, rules: Rules) -> None:
         # Earlier releases stored a collection of any length if it had hooks in it.
-        if rules.is_new or not (self.is_native and self.has_hooks):
+        if rules.purpose.is_new or not (self.is_native and self.has_hooks):
             self._check_length(length)
 
 
@@ -217,7 +217,7 @@ class Mapping(Collection):
             (copy,) = self._split(text := encode({key: None}))
         except (TypeError, ValueError, OverflowError) as error:
             raise Misfit(f' has the key {key!r:.200}: {error}') from error
-        if copy != key or (rules.is_exact and type(copy) is not type(key)):
+        if copy != key or (rules.purpose.is_exact and type(copy) is not type(key)):
             raise Misfit(f' has the key {key!r:.200}, which would be {copy!r:.200} in a copy')
         (written,) = decode(text)
         return str(written)

@@ -88,7 +88,7 @@ class Converted(Form):
             copy = self.parse(encode(state), rules)
             if type(copy) is not type(value):
                 raise self._wrong_class(value)
-        if self.is_ipv6 and rules.dots_mapped_addresses:
+        if self.is_ipv6 and rules.version.dots_mapped_addresses:
             return _MAPPED_IN_HEX.sub(_with_dots, state)
         return state
 
@@ -131,7 +131,7 @@ class Model(Converted):
     def write(self, value: Any, rules: Rules) -> Any:
         """See `Form.write`."""
         state = super().write(value, rules)
-        if rules.is_new and (reason := explain_unstored([value])):
+        if rules.purpose.is_new and (reason := explain_unstored([value])):
             # Not refused: all nodes get the same copy, and a command may need only the fields.
             _warn_once(reason)
         return state
@@ -139,7 +139,9 @@ class Model(Converted):
     def parse(self, text: Text, rules: Rules) -> Any:
         """See `Form.parse`."""
         stored = self.stored.read(text, rules)
-        if rules.is_untyped and stored.model__set is None:  # a field is set if the JSON has it
+        if (
+            rules.purpose.is_untyped and stored.model__set is None
+        ):  # a field is set if the JSON has it
             names = split_object(text).keys() & self.cls.model_fields.keys()
             stored = replace(stored, model__set=dict.fromkeys(names, True))
             if rules.has_marks:

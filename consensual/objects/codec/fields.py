@@ -191,12 +191,12 @@ class Field:
             with suppress(Misfit):
                 return self.form.write(item, rules.exact), Mark.NONE
             # Not in arguments: a downgrade could not find the members that are not active yet.
-            if rules.has_marks and (rules.is_state or rules.is_result):
+            if rules.has_marks and (rules.purpose.is_state or rules.purpose.is_result):
                 with suppress(Misfit):
                     return self._mixed_form.write(item, rules.exact), Mark.MIXED
         if odd is None or not odd.matches(item):
             return self.form.write(item, rules), Mark.NONE
-        if odd.mark is Mark.DEFAULT and not rules.is_state:
+        if odd.mark is Mark.DEFAULT and not rules.purpose.is_state:
             with suppress(Misfit):  # in a call, 0 becomes `Decimal(0)`, as any other int does
                 return self.form.write(item, rules), Mark.NONE
         return decode(odd.text), odd.mark
@@ -206,20 +206,20 @@ class Field:
         with suppress(Misfit):
             self.form.read(b'null', rules)
             return False
-        if rules.is_new:
+        if rules.purpose.is_new:
             return self.odd_default is not None and self.odd_default.value is None
         return True  # the version that has stored the text had that default
 
     def read_marked(self, text: Text, mark: Mark, rules: Rules) -> Any:
         """Return the value of a field with a mark. Raises `Misfit`."""
-        if mark is Mark.VALUES and (self.prefers_values or not rules.is_new):
+        if mark is Mark.VALUES and (self.prefers_values or not rules.purpose.is_new):
             return self.values_form.read(text, rules)
-        if mark is Mark.MIXED and not rules.is_new:
+        if mark is Mark.MIXED and not rules.purpose.is_new:
             return self._mixed_form.read(text, rules)
         odd, state = self.odd_default, decode(text)
         if odd is not None and odd.mark is mark and odd.text == encode(state):
             return deepcopy(odd.value)
-        if rules.is_new or mark in (Mark.DEFAULT, Mark.NONE):
+        if rules.purpose.is_new or mark in (Mark.DEFAULT, Mark.NONE):
             return self.form.read(text, rules)
         # The class had this default when the text was stored.
         return float(state) if mark is Mark.FLOAT else state

@@ -262,14 +262,14 @@ class Form:
 
     def _is_decoded(self, value: object, text: bytes, rules: Rules) -> bool:
         """Return True if `parse` would certainly return the value that msgspec has decoded."""
-        if rules.is_untyped and self.has_marked_fields:
+        if rules.purpose.is_untyped and self.has_marked_fields:
             return False
         if self.has_records:
             if rules.has_marks and may_have_field_marks(text):
                 return False
             if rules.refuses_unknown_fields and encode(value) != text:
                 return False
-        if rules.is_new and self.has_decimals and may_have_nan(encode(value)):
+        if rules.purpose.is_new and self.has_decimals and may_have_nan(encode(value)):
             return False
         return not (rules.keeps_numbers and self.has_floats) or self._is_kept(value, text)
 
@@ -290,7 +290,7 @@ class Form:
     def _check_class(self, value: object, rules: Rules) -> None:
         if type(value) is self.cls:
             return
-        if rules.is_exact or not isinstance(value, (self.cls, *self.stand_ins)):
+        if rules.purpose.is_exact or not isinstance(value, (self.cls, *self.stand_ins)):
             raise self._wrong_class(value)
 
     def _wrong_class(self, value: object) -> Misfit:

@@ -44,7 +44,7 @@ Hook = Callable[[Any], object]
 def run_hooks(hooks: Iterable[Hook], record: object, rules: Rules) -> None:
     """Call hooks. Their errors are ignored unless the text is new: they have passed once."""
     for hook in hooks:
-        if not rules.is_new:
+        if not rules.purpose.is_new:
             with suppress(Exception):
                 hook(record)
             continue

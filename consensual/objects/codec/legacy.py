@@ -154,7 +154,7 @@ class LegacyWriter:
         """Return msgspec's value of a stored text if that is the one that counts; else `UNSET`."""
         form = self._form
         value = form.decode(text)
-        if not rules.has_schemas and not (rules.keeps_numbers and form.has_floats):
+        if rules.may_lack_defaults and not (rules.keeps_numbers and form.has_floats):
             return UNSET if form.has_records and _find_lost_fields(value, text) else value
         own = form.encode_again(value) if rules.keeps_numbers else encode(value)
         # The order of a set must not decide this, because it differs between nodes.
@@ -167,11 +167,11 @@ class LegacyWriter:
         text = encode(value)
         if not self._form.has_sets:
             return text
-        return encode(describe_state(value, decode(text), is_complete=rules.has_schemas))
+        return encode(describe_state(value, decode(text), is_complete=rules.version.has_schemas))
 
     def view(self, value: object, check: Callable[[str, Any, Any], None], rules: Rules) -> bytes:
         """Return the text for a snapshot. check: compares the value with its copy."""
-        form, is_complete = self._form, rules.has_schemas
+        form, is_complete = self._form, rules.version.has_schemas
         if (is_complete or rules.keeps_numbers) and self._can_lack_defaults:
             fill_in_defaults(value, as_they_are=rules.keeps_numbers)
         reading = rules if form.has_hooks or rules.keeps_numbers else None

@@ -173,7 +173,7 @@ class Record(Form):
         """See `Form.write`."""
         if type(value) is not self.cls:
             value = self._convert(value, rules)
-        if rules.is_state or rules.is_legacy:
+        if rules.purpose.is_state or rules.is_legacy:
             fill_in_own_defaults(value, as_they_are=True)
         state: dict[str, Any] = dict([self.tag]) if self.tag else {}
         misfits: dict[Field, Misfit] = {}
@@ -272,7 +272,7 @@ class Record(Form):
                 if not (rules.has_marks and part == _NULL and field.takes_null(rules)):
                     raise error.at(self._step_to(field)) from error.__cause__
                 values[field.name] = None
-        if rules.is_new or not self.hooks or self._do_hooks_count(rules):
+        if rules.purpose.is_new or not self.hooks or self._do_hooks_count(rules):
             return self.make(values, rules)
         record, changed = self._make_and_undo([self.fields[key] for key in parts], values, rules)
         for field in changed:
@@ -288,7 +288,7 @@ class Record(Form):
         if self.is_array:
             keys = [*(self.tag or ())[:1], *self.fields, 'at the end']
             items = split(split_array, text)
-            if rules.is_new and len(items) >= len(keys):
+            if rules.purpose.is_new and len(items) >= len(keys):
                 raise Misfit(f': Expected `array` of length {len(keys) - 1}, got {len(items)}')
             parts = dict(zip(keys, items, strict=False))
         else:
@@ -298,7 +298,7 @@ class Record(Form):
         marks: dict[str, Mark] = {}
         if rules.has_marks and MARKS in parts and MARKS not in self.fields:
             marks = split(_split_marks, parts.pop(MARKS))
-        elif rules.has_marks and rules.is_untyped:
+        elif rules.has_marks and rules.purpose.is_untyped:
             marks = {key: Mark.VALUES for key, it in self.fields.items() if it.prefers_values}
         if not parts.keys() <= self.fields.keys():
             self._check_unknown(min(parts.keys() - self.fields.keys()), rules)
@@ -307,7 +307,7 @@ class Record(Form):
         return parts, marks
 
     def _check_unknown(self, key: str, rules: Rules) -> None:
-        if rules.is_new:  # clients read this text; see `older_nodes`
+        if rules.purpose.is_new:  # clients read this text; see `older_nodes`
             raise Misfit(f': Object contains unknown field `{key}`')
         if not self.ignores_fields:
             raise Misfit(f': {self.name} does not have all of the stored fields')
@@ -438,7 +438,7 @@ class AttrsRecord(ObjectRecord):
     def make(self, values: dict[str, Any], rules: Rules) -> Any:
         """See `Record.make`."""
         record = allocate(self.cls)
-        has_copies = rules.hook_changes is HookChanges.GO_TO_COPIES and not rules.is_new
+        has_copies = rules.hook_changes is HookChanges.GO_TO_COPIES and not rules.purpose.is_new
         is_silent = has_copies and self._contains_post_init
         run_hooks(() if is_silent else self._early, record, rules)
         self._fill(record, values, rules)
@@ -461,7 +461,7 @@ class ConstructedRecord(Record):
         try:
             return self.cls(**values)
         except Exception as error:
-            if rules.is_new:
+            if rules.purpose.is_new:
                 raise Misfit(f': {error}') from error
             raise Misfit(
                 f': {self.name} rejects a stored value with {error!r}. msgspec always runs the '
@@ -504,7 +504,7 @@ class TupleRecord(ConstructedRecord):
             yield self._field(name, self.cls._field_defaults.get(name, MISSING))
 
     def _convert(self, value: object, rules: Rules) -> object:
-        if rules.is_exact or rules.is_legacy:
+        if rules.purpose.is_exact or rules.is_legacy:
             raise self._wrong_class(value)
         if not isinstance(value, tuple) or len(value) != len(self.fields):
             raise self._wrong_class(value)

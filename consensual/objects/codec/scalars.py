@@ -86,11 +86,11 @@ class Leaf(Form):
             reason = error.reason if isinstance(error, Misfit) else f': {error}'
             raise Misfit(f' contains {value!r:.200}{reason}') from error
         is_nan = type(copy) is Decimal and copy.is_nan()  # comparing 'sNaN' would raise
-        if is_nan or copy != value or (rules.is_exact and type(copy) is not kind):
+        if is_nan or copy != value or (rules.purpose.is_exact and type(copy) is not kind):
             raise Misfit(difference(value, copy))
-        if rules.is_result and kind is int and type(copy) is float:
+        if rules.purpose.is_result and kind is int and type(copy) is float:
             return value
-        if rules.is_new and kind is Raw:  # a command gets its spelling
+        if rules.purpose.is_new and kind is Raw:  # a command gets its spelling
             return value
         return decode(encode(copy))
 
@@ -104,7 +104,7 @@ class Leaf(Form):
                     if type(self.decode(b'%d' % flag)) in (int, float):
                         return flag
             raise Misfit(f': {error}') from error
-        if rules.is_new and type(value) is Decimal and value.is_nan():
+        if rules.purpose.is_new and type(value) is Decimal and value.is_nan():
             raise Misfit(
                 ': NaN cannot be stored: use None instead, with the type Optional[Decimal]'
             )
@@ -169,7 +169,7 @@ class EnumLiteral(Choice):
         """See `Form.write`."""
         for state, choice in self._by_value.items():
             is_comparable = type(value) is type(choice) or (
-                type(value) is type(state) and not rules.is_exact
+                type(value) is type(state) and not rules.purpose.is_exact
             )
             if is_comparable and value == choice:
                 return state
@@ -211,7 +211,7 @@ class Moment(Leaf):
         if is_usual and type(value) is self.moment_class and not (value.fold or self.is_limited):
             return msgspec.to_builtins(value)
         fold = _FOLD if value.fold and rules.has_marks else ''
-        key = _portable_key_of(value) if rules.checks_zone_keys else _key_of(value)
+        key = _portable_key_of(value) if rules.version.checks_zone_keys else _key_of(value)
         if key is None or not rules.has_marks:
             # In a repeated hour, Python finds a date unequal to all dates of other zones.
             offset = value.utcoffset()
@@ -238,7 +238,7 @@ class Moment(Leaf):
         except ValueError as error:
             raise Misfit(f': {stamp!r:.100} is not a valid {self.name}') from error
         value = written.replace(tzinfo=_find_zone(key), fold=fold)
-        if written.tzinfo is None or not (rules.is_new or rules.is_untyped):
+        if written.tzinfo is None or not (rules.purpose.is_new or rules.purpose.is_untyped):
             return value
         for each in value, value.replace(fold=1):  # in a repeated hour, the offset tells which
             if each.utcoffset() == written.utcoffset():

@@ -198,7 +198,7 @@ class Union(Form):
         if not (self.tagged and isinstance(parts, dict)):
             return self._find_member(parts).read(text, rules)
         # Without an active version, a new text goes to earlier releases as it is.
-        needs_tag = TAG in parts or (rules.is_new and not rules.has_schemas)
+        needs_tag = TAG in parts or (rules.purpose.is_new and not rules.version.has_schemas)
         if not needs_tag and (reader := find_reader(self._outlines, decode(text))):
             return reader.read(text, rules)
         tag = decode(parts.pop(TAG, b'null'))

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct, json
 
 from consensual.collections import Queue
 from consensual.objects.codec.codec import Copier
-from consensual.objects.codec.rules import LEGACY, PLAIN_RESULTS, Rules
+from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
 from consensual.raft.errors import InvalidParameters, NotInUse, ProgramOutdated
 from consensual.raft.schema.compatibility import activate_schema, find_missing
 from tests.unit.objects.clusters import one_node
@@ -194,7 +194,7 @@ async def test_versions_agree_until_the_new_one_is_active() -> None:
     ]
 
 
-@pytest.mark.parametrize('rules', [LEGACY, PLAIN_RESULTS])
+@pytest.mark.parametrize('rules', [LEGACY, CURRENT.for_plain_results])
 def test_result_has_the_same_text_before_and_after_its_type_needs_a_conversion(
     rules: Rules,
 ) -> None:
