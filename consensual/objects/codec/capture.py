@@ -1,6 +1,6 @@
 """`StateCopier`: writes an attribute to a snapshot and restores it, a large one in short steps."""
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from heapq import merge
@@ -13,9 +13,18 @@ from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.comparison import Comparison, is_small
 from consensual.objects.codec.containers import Collection, Mapping, Pairs
 from consensual.objects.codec.converted import Converted
-from consensual.objects.codec.exact_types import ExactTypes, Survey, encode_with_dumps
+from consensual.objects.codec.current import CheckCopy
+from consensual.objects.codec.exact_types import ExactTypes, Survey
 from consensual.objects.codec.fields import Mark
-from consensual.objects.codec.forms import ENCODING_ERRORS, Form, Misfit, decode, encode, step_to
+from consensual.objects.codec.forms import (
+    ENCODING_ERRORS,
+    Form,
+    Misfit,
+    decode,
+    encode,
+    explain,
+    step_to,
+)
 from consensual.objects.codec.records import Record
 from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.decimal_context import FindContext, run_in
@@ -66,9 +75,9 @@ class StateCopier(Copier[T]):
         except Misfit as error:
             if error.steps and isinstance(error.steps[0], int):
                 error.steps[0] += start
-            raise self._explain(error.at(place)) from error.__cause__
+            raise explain(self.name, error.at(place), is_state=True) from error.__cause__
         except RecursionError as error:
-            raise self._explain(error) from error
+            raise explain(self.name, error, is_state=True) from error
 
     def view(
         self, value: T, comparison: Comparison, rules: Rules = CURRENT, place: str = ''
@@ -206,31 +215,25 @@ class StateCopier(Copier[T]):
     def _encode_exact(self, value: Any, survey: Survey, rules: Rules) -> bytes:
         """Return the text of a value that has exact types; b'' to let `_view_chunk` say why not."""
         try:
-            if rules.is_legacy and self.form.is_native:
-                return self._legacy.write_exact(value, rules)
-            return self._write(value, rules) if survey.needs_form else encode_with_dumps(value)
+            return self._copier_for(rules).write_exact(value, survey, rules)
         except ENCODING_ERRORS:  # such as a lone surrogate
             return b''
 
     def _view_chunk(
         self,
         value: Any,
-        check: Callable[[str, Any, Any], None],
+        check: CheckCopy,
         rules: Rules,
         place: str,
         start: int = 0,
     ) -> bytes:
         """Return a value as JSON text, after a comparison with its copy."""
         try:
-            if rules.is_legacy and self.form.is_native:
-                return self._legacy.view(value, check, rules)
-            text = self._write(value, rules)
-            check(self.name, value, self.restore(text, rules))
+            return self._copier_for(rules).view(value, check, rules)
         except ValueError:
             with self._naming_places(place, start), suppress(RecursionError):
                 self.form.write(value, rules.exact)  # its error has the place
             raise
-        return text
 
     def restore_in_steps(self, state: Any, rules: Rules) -> Generator[None, None, Any]:
         """Return the value of a state, in short steps. Raises `ValueError` like `restore`.

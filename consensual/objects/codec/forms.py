@@ -224,7 +224,7 @@ class Form:
         return all(each.is_known and not each.is_foreign for each in self.tree)
 
     has_hooks = _anywhere('hooks')
-    has_code = _anywhere('runs_code')
+    runs_user_code = _anywhere('runs_code')
     needs_trial = _anywhere('is_uncertain')
     has_floats = _anywhere('is_float')
     has_decimals = _anywhere('is_decimal')

@@ -1,11 +1,11 @@
-"""The writer of protocol versions 1 to 3. What it writes and refuses must never change.
+"""The copier of protocol versions 1 to 3. What it writes and refuses must never change.
 
 Those versions left a native type to msgspec, and asked `==` whether a value had survived. A node
 must do the same while one of them is active, and when it applies their entries again: nodes compare
 their snapshots and their results, and a stored outcome has the text of its error.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache, cached_property, partial
 from math import isfinite
@@ -22,7 +22,9 @@ from consensual.objects.codec.canonical import (
 )
 from consensual.objects.codec.comparison import Comparison
 from consensual.objects.codec.containers import Json
+from consensual.objects.codec.current import CheckCopy, CurrentCopier
 from consensual.objects.codec.defaults import default_of
+from consensual.objects.codec.exact_types import Survey
 from consensual.objects.codec.forms import (
     ENCODING_ERRORS,
     Form,
@@ -34,24 +36,20 @@ from consensual.objects.codec.forms import (
 )
 from consensual.objects.codec.rules import LEGACY, Rules
 from consensual.objects.codec.scalars import Leaf
+from consensual.objects.decimal_context import FindContext
 
 
-class LegacyWriter:
-    """Writes the values of one form. The methods have the meanings of those of `Copier`.
+class LegacyCopier(CurrentCopier):
+    """What `Copier` does in those versions. It inherits the reading by forms, which obey `Rules`."""
 
-    restore: `Copier.restore`.
-    """
-
-    def __init__(
-        self, form: Form, name: str, restore: Callable[[bytes, Rules], Any], *, is_state: bool
-    ) -> None:
-        self._form, self._name, self._restore, self._is_state = form, name, restore, is_state
+    def __init__(self, form: Form, name: str, context: FindContext, *, is_state: bool) -> None:
+        super().__init__(form, name, context, is_state=is_state)
         self._omitting = [each for each in form.tree if each.omits_defaults]
         self._can_lack_defaults = form.is_native and can_lack_defaults(form.tree)
         # Whether msgspec's own text is that of `describe`.
-        self._is_plain = not (form.has_sets or self._omitting or self._can_lack_defaults)
+        self._is_canonical = not (form.has_sets or self._omitting or self._can_lack_defaults)
 
-    def encode(self, value: object, *, is_complete: bool) -> bytes:
+    def encode(self, value: object, _: Rules, *, is_complete: bool) -> bytes:
         """Return a value as JSON text. Raises `ValueError` if its copy is not equal to it."""
         form = self._form
         if not form.is_native:
@@ -73,19 +71,23 @@ class LegacyWriter:
             except Misfit as misfit:  # it knows the place
                 raise explain(self._name, misfit, is_state=self._is_state) from misfit.__cause__
             raise
-        return self.describe(value) if is_complete and not self._is_plain else text
+        return self.describe(value) if is_complete and not self._is_canonical else text
+
+    def write_result(self, value: object, rules: Rules) -> Any:
+        """Return what a method has returned as JSON types."""
+        return decode(self.encode(value, rules, is_complete=True))
 
     def _encode_by_form(self, value: object, *, is_complete: bool) -> bytes:
-        text = self._write(value, LEGACY.for_calls)
-        copy = self._restore(text, LEGACY if is_complete else LEGACY.new)
-        if self._write(copy, LEGACY.for_calls) != text:
+        text = self._write_by_form(value, LEGACY.for_calls)
+        copy = self.restore(text, LEGACY if is_complete else LEGACY.new)
+        if self._write_by_form(copy, LEGACY.for_calls) != text:
             raise self._inequality(value, copy)
         if is_complete and self._form.has_floats:
             # msgspec writes an int as it is, and another version of the type may be native.
-            return self._write(value, LEGACY)
+            return self._write_by_form(value, LEGACY)
         return text
 
-    def _write(self, value: object, rules: Rules) -> bytes:
+    def _write_by_form(self, value: object, rules: Rules) -> bytes:
         try:
             return encode(self._form.write(value, rules))
         except ENCODING_ERRORS as error:
@@ -95,7 +97,7 @@ class LegacyWriter:
         """Return msgspec's text and its value. rules: None to let msgspec alone decode it."""
         try:
             text = encode(value)
-            return text, self._form.decode(text) if rules is None else self._restore(text, rules)
+            return text, self._form.decode(text) if rules is None else self.restore(text, rules)
         except ENCODING_ERRORS as error:
             if number := _find_special_number(value):
                 raise ValueError(self._name + special_number(number)) from error
@@ -111,10 +113,10 @@ class LegacyWriter:
             'that JSON can represent, and classes whose objects are equal to their copies'
         )
 
-    def complete(self, text: bytes) -> bytes:
+    def complete(self, text: bytes, _: Rules) -> bytes:
         """Return a JSON text with all fields of its value."""
         rules = (LEGACY if self._is_state else LEGACY.for_calls).completing
-        value, is_native = self._restore(text, rules), self._form.is_native
+        value, is_native = self.restore(text, rules), self._form.is_native
         if self._can_lack_defaults:
             fill_in_defaults(value)
         if is_native and encode(value) == text and not self._omitting:
@@ -122,16 +124,16 @@ class LegacyWriter:
         complete = self.describe(value)
         try:
             # With `price: float = 0`, the default becomes 0.0, as if the caller had passed it.
-            return self.describe(self._restore(complete, LEGACY))
+            return self.describe(self.restore(complete, LEGACY))
         except ValueError:  # a default such as None does not fit to the type, so leave it out
-            if not is_native or self.describe(self._restore(text, rules)) != complete:
+            if not is_native or self.describe(self.restore(text, rules)) != complete:
                 raise
             return text
 
-    def describe(self, value: object) -> bytes:
+    def describe(self, value: object, _: Rules = LEGACY) -> bytes:
         """Return a value as JSON text with all fields, the same for equal values."""
         if not self._form.is_native:
-            return self._write(value, LEGACY if self._is_state else LEGACY.for_calls)
+            return self._write_by_form(value, LEGACY if self._is_state else LEGACY.for_calls)
         if self._can_lack_defaults:
             fill_in_defaults(value, as_they_are=self._is_state)
         text = encode(value)
@@ -139,9 +141,14 @@ class LegacyWriter:
             return encode(describe_state(value, decode(text)))
         return text
 
-    # The remaining methods are only for native forms.
+    def decode(self, text: bytes, rules: Rules) -> Any:
+        """Return the value of a new text."""
+        value = super().decode(text, rules)
+        if self._form.is_native and not self._form.has_hidden_defaults:
+            self._check_new(text)
+        return value
 
-    def check_new(self, text: bytes) -> None:
+    def _check_new(self, text: bytes) -> None:
         """Raise `ValueError` if earlier releases would refuse a text, or lose one of its fields."""
         value = self._form.decode(text)
         if self._form.has_records and (lost := _find_lost_fields(value, text)):
@@ -150,27 +157,38 @@ class LegacyWriter:
                 'is active: leave it out'
             )
 
-    def try_decoder(self, text: bytes, rules: Rules) -> Any:
+    def _starts_with_decoder(self, rules: Rules, /) -> bool:
+        return self._form.has_hooks or rules.may_lack_defaults
+
+    def _try_decoder(self, text: bytes, rules: Rules) -> Any:
         """Return msgspec's value of a stored text if that is the one that counts; else `UNSET`."""
+        if rules.purpose.is_new:
+            return super()._try_decoder(text, rules)
         form = self._form
+        if form.has_hidden_defaults and rules.refuses_unknown_fields:
+            return UNSET
         value = form.decode(text)
         if rules.may_lack_defaults and not (rules.keeps_numbers and form.has_floats):
             return UNSET if form.has_records and _find_lost_fields(value, text) else value
         own = form.encode_again(value) if rules.keeps_numbers else encode(value)
         # The order of a set must not decide this, because it differs between nodes.
-        if own == text or (not self._is_plain and _describes(value, own, text)):
+        if own == text or (not self._is_canonical and _describes(value, own, text)):
             return value
         return UNSET
 
-    def write_exact(self, value: object, rules: Rules) -> bytes:
+    def write_exact(self, value: object, survey: Survey, rules: Rules) -> bytes:
         """Return the text for a snapshot of a value that has exact types; see `exact_types`."""
+        if not self._form.is_native:
+            return super().write_exact(value, survey, rules)
         text = encode(value)
         if not self._form.has_sets:
             return text
         return encode(describe_state(value, decode(text), is_complete=rules.version.has_schemas))
 
-    def view(self, value: object, check: Callable[[str, Any, Any], None], rules: Rules) -> bytes:
+    def view(self, value: object, check: CheckCopy, rules: Rules) -> bytes:
         """Return the text for a snapshot. check: compares the value with its copy."""
+        if not self._form.is_native:
+            return super().view(value, check, rules)
         form, is_complete = self._form, rules.version.has_schemas
         if (is_complete or rules.keeps_numbers) and self._can_lack_defaults:
             fill_in_defaults(value, as_they_are=rules.keeps_numbers)

@@ -1,0 +1,186 @@
+"""`CurrentCopier`: what `Copier` does from protocol version 4 on.
+
+Each step tries msgspec first, which is many times faster, and otherwise asks the form.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cached_property, partial
+from typing import Any
+
+from msgspec import UNSET
+
+from consensual.objects.codec.exact_types import Survey, encode_with_dumps
+from consensual.objects.codec.forms import ENCODING_ERRORS, Form, Misfit, decode, encode, explain
+from consensual.objects.codec.marks import may_have_field_marks, may_have_nan, may_have_zone
+from consensual.objects.codec.plain import find_plain_test
+from consensual.objects.codec.rules import Rules
+from consensual.objects.decimal_context import FindContext, run_in
+
+CheckCopy = Callable[[str, Any, Any], None]
+"""Takes the name of a value, the value and its copy. Raises `ValueError` if they differ."""
+
+
+class CurrentCopier:
+    """Writes and reads the values of one form. `Copier` describes its parameters and methods."""
+
+    def __init__(self, form: Form, name: str, context: FindContext, *, is_state: bool) -> None:
+        self._form = form
+        self._name = name
+        self._context = context
+        self._is_state = is_state
+        self.has_hooks = form.has_hooks or not form.is_native
+
+    def _adapt(self, rules: Rules) -> Rules:
+        return rules if self._is_state else rules.for_calls
+
+    def _explain(self, error: Exception) -> ValueError:
+        return explain(self._name, error, is_state=self._is_state)
+
+    # Writing.
+
+    def encode(self, value: object, rules: Rules, *, is_complete: bool) -> bytes:
+        """Return the text of a value that all nodes can read again."""
+        if not self._form.runs_user_code:
+            text = self.encode_plain(value) or self._encode_ints_as_floats(value)
+            if text is not None:
+                return text
+        writing = rules.for_calls if is_complete else rules.new
+        text = self._write(value, writing)
+        copy = self._read(text, writing)  # in the log, a text that cannot be read stops all nodes
+        if self._form.needs_trial and not self._has_text(copy, text, writing):
+            self._try_copy(value, rules.for_calls)  # without the changes of hooks
+        return text
+
+    def write_result(self, value: object, rules: Rules) -> Any:
+        """Return what a method has returned as JSON types."""
+        if not self._form.needs_trial:
+            text = self.encode_plain(value)
+            if text is not None:
+                return decode(text)
+        try:
+            state = self._form.write(value, rules)
+            encode(state)  # raises for a lone surrogate
+        except ENCODING_ERRORS as error:
+            raise self._explain(error) from error.__cause__
+        if self._form.needs_trial:
+            self._try_copy(value, rules.for_trials)
+        return state
+
+    def describe(self, value: object, rules: Rules) -> bytes:
+        """Return the text of a value, without a trial copy."""
+        return self._write(value, self._adapt(rules))
+
+    def complete(self, text: bytes, rules: Rules) -> bytes:
+        """Return a text with all fields of its value."""
+        rules = self._adapt(rules)
+        value = self.restore(text, rules.completing)
+        try:
+            return self._write(value, rules if self._is_state else rules.new)
+        except ValueError as error:
+            # A factory may have made what only has the right text, such as a UUID for a `str`.
+            may_need_marks = self._form.has_marked_fields or may_have_zone(text)
+            if self._form.is_native and not may_need_marks:
+                with suppress(*ENCODING_ERRORS):
+                    return self._write(self.restore(encode(value), rules), rules)
+            raise error from None
+
+    def view(self, value: object, check: CheckCopy, rules: Rules) -> bytes:
+        """Return the text for a snapshot, after a comparison of the value with its copy."""
+        text = self._write(value, rules)
+        check(self._name, value, self.restore(text, rules))
+        return text
+
+    def write_exact(self, value: object, survey: Survey, rules: Rules) -> bytes:
+        """Return the text for a snapshot of a value that has exact types; see `exact_types`."""
+        return self._write(value, rules) if survey.needs_form else encode_with_dumps(value)
+
+    def _write(self, value: object, rules: Rules) -> bytes:
+        try:
+            return self.encode_plain(value) or encode(self._form.write(value, rules))
+        except ENCODING_ERRORS as error:
+            raise self._explain(error) from error.__cause__
+
+    def _has_text(self, value: object, text: bytes, rules: Rules) -> bool:
+        try:
+            return self._write(value, rules) == text
+        except ValueError:
+            return False
+
+    def _try_copy(self, value: object, rules: Rules) -> None:
+        """Raise `ValueError` if code of the user makes another value of the text."""
+        text = self._write(value, rules)
+        copy = self.restore(text, rules)
+        if self._write(copy, rules) != text:
+            raise ValueError(
+                f'{self._name} is {value!r:.200}, but a copy would be {copy!r:.200}: a conversion '
+                'or descriptor must return what was stored'
+            )
+
+    # The fast path of writing; see `plain`.
+
+    def encode_plain(self, value: object) -> bytes | None:
+        """Return msgspec's text of a value if that is the text of the form; otherwise None."""
+        try:
+            return encode(value) if self._is_plain(value) else None
+        except (AttributeError, *ENCODING_ERRORS):
+            return None
+
+    def _encode_ints_as_floats(self, value: object) -> bytes | None:
+        """Like `encode_plain`, for an argument such as `delay=1`, which becomes 1.0."""
+        try:
+            if not self._is_plain_but_for_ints(value):
+                return None
+            return encode(self._form.decode(encode(value)))
+        except (AttributeError, *ENCODING_ERRORS):
+            return None
+
+    @cached_property
+    def _is_plain(self) -> Callable[[object], bool]:
+        return find_plain_test(self._form)
+
+    @cached_property
+    def _is_plain_but_for_ints(self) -> Callable[[object], bool]:
+        return find_plain_test(self._form, takes_ints=True)
+
+    # Reading.
+
+    def decode(self, text: bytes, rules: Rules) -> Any:
+        """Return the value of a new text."""
+        return self._read(text, rules.new)
+
+    def restore(self, text: bytes, rules: Rules) -> Any:
+        """Return the value of a stored text."""
+        if not self.has_hooks:
+            return self._read(text, self._adapt(rules))
+        return run_in(self._context(), partial(self._read, text), self._adapt(rules))
+
+    def _read(self, text: bytes, rules: Rules) -> Any:
+        if self._form.is_native and self._starts_with_decoder(rules):
+            with suppress(Exception):  # of a hook; the form reports the other errors again
+                value = self._try_decoder(text, rules)
+                if value is not UNSET:
+                    return value
+        try:
+            return self._form.read(text, rules)
+        except (Misfit, RecursionError) as error:
+            raise self._explain(error) from error.__cause__
+
+    def _starts_with_decoder(self, _: Rules, /) -> bool:
+        """Return whether to call `_try_decoder`. Without hooks, `Form.read` tries msgspec itself."""
+        return self._form.has_hooks
+
+    def _try_decoder(self, text: bytes, rules: Rules) -> Any:
+        """Return msgspec's value of a text if no hook has changed a field; otherwise `UNSET`."""
+        form = self._form
+        if form.has_hidden_defaults and rules.refuses_unknown_fields:
+            return UNSET
+        if rules.purpose.is_untyped and form.has_marked_fields:
+            return UNSET
+        if may_have_field_marks(text) or may_have_nan(text):
+            return UNSET
+        value = form.decode(text)
+        encoder_shows_all = not form.has_zones and not form.has_hidden_defaults
+        if encoder_shows_all and form.encode_again(value) == text:
+            return value
+        return value if self._write(value, rules) == text else UNSET
