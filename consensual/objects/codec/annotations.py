@@ -24,7 +24,7 @@ from msgspec import Meta, UnsetType, inspect
 from consensual.objects.codec.containers import Items, Json, Mapping, Pairs, Tuple
 from consensual.objects.codec.conversions import find_conversion, forms_of_classes, is_stored_model
 from consensual.objects.codec.converted import Converted, Model
-from consensual.objects.codec.forms import Form
+from consensual.objects.codec.forms import FindForm, Form
 from consensual.objects.codec.inspection import KEYS, LIMITS, substitute
 from consensual.objects.codec.models import find_stand_in
 from consensual.objects.codec.records import find_record_class
@@ -77,6 +77,16 @@ class _Resolved(NamedTuple):
     aliases: list[Any]
     is_known: bool
 
+    @property
+    def origin(self) -> Any:
+        """`core` without its type arguments."""
+        return get_origin(self.core) or self.core
+
+    @property
+    def annotation(self) -> Any:
+        """`core` with its constraints."""
+        return Annotated[self.core, *self.metas] if self.metas else self.core
+
 
 def _resolve(annotation: Any) -> _Resolved:
     metas: list[Meta] = []
@@ -123,57 +133,29 @@ class FormFinder:
 
         outer: the aliases that contain it, without a class in between.
         """
-        resolved = core, metas, aliases, is_known = _resolve(annotation)
+        resolved = _resolve(annotation)
+        form: Form
         if _is_recursive_json(resolved):
-            form: Form = Json()
+            form = Json()
             form.is_foreign = True
             return form
-        if isinstance(core, str | ForwardRef) or any(each in outer for each in aliases):
-            name = getattr(core, '__forward_arg__', aliases[0] if aliases else core)
-            raise TypeError(
-                f'the alias {name} contains itself, which only an alias of JSON types can: let it '
-                'do so through a dataclass'
-            )
-        is_titled = is_titled or any(map(_is_title, metas))
-        annotation = Annotated[core, *metas] if metas else core
-        cls = get_origin(core) or core
-        if cls in _UNIONS or cls in _COLLECTIONS or core is Any or core is object:
-            form = self._find_compound(annotation, resolved, is_titled, (*outer, *aliases))
+        _refuse_recursive_alias(resolved, outer)
+        is_titled = is_titled or any(map(_is_title, resolved.metas))
+        find_inner = partial(self.find, is_titled=is_titled, outer=(*outer, *resolved.aliases))
+        if resolved.origin in _UNIONS:
+            form = _find_union(resolved, find_inner)
+        elif resolved.origin in _COLLECTIONS:
+            form = _find_collection(resolved, find_inner, is_titled)
+        elif resolved.core is Any or resolved.core is object:
+            form = Json(resolved.core, is_titled=is_titled)
         else:
-            form = self._find_class(resolved, is_titled) or _find_leaf(annotation, core)
-        if not isinstance(form, Leaf) and cls not in _COLLECTIONS:
-            _refuse_limits(metas, form.name)
-        if not is_known:
+            form = self._find_class(resolved, is_titled) or _find_leaf(resolved)
+        can_have_limits = isinstance(form, Leaf) or resolved.origin in _COLLECTIONS
+        if not can_have_limits:
+            _refuse_limits(resolved.metas, form.name)
+        if not resolved.is_known:
             form.is_foreign = True
         return form
-
-    def _find_compound(
-        self, annotation: Any, resolved: _Resolved, is_titled: bool, outer: tuple[Any, ...]
-    ) -> Form:
-        core, arguments = resolved.core, get_args(resolved.core)
-        origin = get_origin(core) or core
-        find = partial(self.find, is_titled=is_titled, outer=outer)
-        if origin in _UNIONS:
-            forms = [find(each) for each in arguments if each is not UnsetType]
-            members = [it for each in forms for it in getattr(each, 'members', [each])]
-            union = Union(annotation, [*dict.fromkeys(members)])
-            union.is_foreign = any(isinstance(each, Union) and each.is_foreign for each in forms)
-            return union
-        if origin not in _COLLECTIONS:
-            return Json(core, is_titled=is_titled)
-        cls = _COLLECTIONS[origin]
-        if cls is tuple and arguments[-1:] != (...,) and core not in (tuple, typing.Tuple):  # noqa: UP006
-            _refuse_limits(resolved.metas, 'a tuple of a fixed length')
-            return Tuple(annotation, [*map(find, arguments)])
-        limits: Any = inspect.type_info(Annotated[cls, *resolved.metas] if resolved.metas else cls)
-        limits = limits.type if isinstance(limits, inspect.Metadata) else limits
-        if cls is not dict:
-            return Items(annotation, cls, find(arguments[0] if arguments else Any), limits)
-        key, item = map(find, arguments or (Any, Any))
-        is_text = isinstance(key, Json) or (isinstance(key, Leaf) and isinstance(key.info, KEYS))
-        if (is_text or is_titled) and not isinstance(key, Converted | EnumLiteral):
-            return Mapping(annotation, key, item, limits)
-        return Pairs(annotation, key, item, limits)
 
     def _find_class(self, resolved: _Resolved, is_titled: bool) -> Form | None:
         """Return the form of a record or a registered class; None for any other type."""
@@ -183,7 +165,7 @@ class FormFinder:
         form = self._classes.get(key)
         if form is not None:
             return form
-        cls = get_origin(core) or core
+        cls = resolved.origin
         record_class = find_record_class(cls)
         conversion = find_conversion(core, may_inherit=record_class is None)
         if conversion is not None:
@@ -197,8 +179,71 @@ class FormFinder:
         return form
 
 
-def _find_leaf(annotation: Any, core: Any) -> Leaf:
-    cls = get_origin(core) or core
+def _refuse_recursive_alias(resolved: _Resolved, outer: tuple[Any, ...]) -> None:
+    is_only_a_name = isinstance(resolved.core, str | ForwardRef)
+    is_inside_of_itself = any(alias in outer for alias in resolved.aliases)
+    if is_only_a_name or is_inside_of_itself:
+        alias = resolved.aliases[0] if resolved.aliases else resolved.core
+        name = getattr(resolved.core, '__forward_arg__', alias)
+        raise TypeError(
+            f'the alias {name} contains itself, which only an alias of JSON types can: let it '
+            'do so through a dataclass'
+        )
+
+
+def _find_union(resolved: _Resolved, find: FindForm) -> Union:
+    forms = [find(each) for each in get_args(resolved.core) if each is not UnsetType]
+    members: list[Form] = []
+    is_foreign = False
+    for form in forms:
+        if isinstance(form, Union):  # such as an alias of a union
+            members += form.members
+            is_foreign = is_foreign or form.is_foreign
+        else:
+            members.append(form)
+    union = Union(resolved.annotation, [*dict.fromkeys(members)])
+    union.is_foreign = is_foreign
+    return union
+
+
+def _find_collection(resolved: _Resolved, find: FindForm, is_titled: bool) -> Form:
+    cls = _COLLECTIONS[resolved.origin]
+    arguments = get_args(resolved.core)
+    if cls is tuple and _has_fixed_length(resolved.core):
+        _refuse_limits(resolved.metas, 'a tuple of a fixed length')
+        return Tuple(resolved.annotation, [*map(find, arguments)])
+    limits = _limits_of(cls, resolved.metas)
+    if cls is not dict:
+        item = find(arguments[0] if arguments else Any)
+        return Items(resolved.annotation, cls, item, limits)
+    key, item = map(find, arguments or (Any, Any))
+    if _can_be_json_key(key, is_titled):
+        return Mapping(resolved.annotation, key, item, limits)
+    return Pairs(resolved.annotation, key, item, limits)
+
+
+def _has_fixed_length(tuple_type: Any) -> bool:
+    is_bare = tuple_type in (tuple, typing.Tuple)  # noqa: UP006
+    return not is_bare and get_args(tuple_type)[-1:] != (...,)
+
+
+def _limits_of(cls: type, metas: list[Meta]) -> inspect.Type:
+    info = inspect.type_info(Annotated[cls, *metas] if metas else cls)
+    return info.type if isinstance(info, inspect.Metadata) else info
+
+
+def _can_be_json_key(key: Form, is_titled: bool) -> bool:
+    if isinstance(key, Converted | EnumLiteral):
+        return False
+    if is_titled or isinstance(key, Json):
+        return True
+    return isinstance(key, Leaf) and isinstance(key.info, KEYS)
+
+
+def _find_leaf(resolved: _Resolved) -> Leaf:
+    annotation = resolved.annotation
+    core = resolved.core
+    cls = resolved.origin
     if cls is Literal and any(isinstance(each, Enum) for each in get_args(core)):
         return EnumLiteral(core)
     leaf = Leaf(annotation)

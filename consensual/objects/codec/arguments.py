@@ -24,7 +24,7 @@ from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
 
 EXACT = '$exact'
 
-_START = f'{{"{EXACT}":true'
+_FLAG_PREFIX = f'{{"{EXACT}":true'
 
 _RESERVED_KEY = '"$'
 """How the keys of the flag and of the marks of fields begin. msgspec alone would drop the marks."""
@@ -32,16 +32,16 @@ _RESERVED_KEY = '"$'
 
 def add_flag(text: str) -> str:
     """Return arguments that the codec has written, with `EXACT`."""
-    return _START + ('}' if text == '{}' else ',' + text[1:])
+    return _FLAG_PREFIX + ('}' if text == '{}' else ',' + text[1:])
 
 
 def split_flag(text: str | bytes) -> tuple[str, bool]:
     """Return arguments without `EXACT`, and whether they had it."""
     if not isinstance(text, str):
         text = bytes(text).decode()
-    if not text.startswith(_START):
+    if not text.startswith(_FLAG_PREFIX):
         return text, False
-    return '{' + text[len(_START) :].removeprefix(','), True
+    return '{' + text[len(_FLAG_PREFIX) :].removeprefix(','), True
 
 
 class Arguments:
@@ -55,47 +55,61 @@ class Arguments:
     def __init__(self, type_: type[Struct], name: str) -> None:
         self.type = type_
         self.exact_type = msgspec.defstruct(type_.__name__, [], bases=(type_,))
-        self._copier = copier = Copier[Struct](type_, name)
-        self.encode, self.has_hooks, form = copier.encode, copier.has_hooks, copier.form
-        self._is_native = not (copier.has_hooks or form.has_hidden_defaults)
+        self._copier = Copier[Struct](type_, name)
+        self._form = form = self._copier.form
+        self.encode = self._copier.encode
+        self.has_hooks = self._copier.has_hooks
+
         # Without an active version, old nodes may rely on what `omit_defaults` leaves out.
-        self._is_special = form.has_hooks or form.has_marked_fields or form.has_omitted_defaults
-        self._form = form
-        self.may_need_flag = self._is_special or form.has_zones
-        # For these types, a text that msgspec writes again as it is has all fields, and no others.
-        self._is_evident = self._is_native and not (self._is_special or form.has_decimals)
-        self._is_evident &= not can_lack_defaults(form.tree)
-        # Nor can the form know more about these than msgspec does: no marks, no unknown fields.
-        self._has_only_scalars = self._is_evident and not (form.has_records or form.has_zones)
+        self._always_needs_flag = (
+            form.has_hooks or form.has_marked_fields or form.has_omitted_defaults
+        )
+        self.may_need_flag = self._always_needs_flag or form.has_zones
+
+        # Three fast paths, each for fewer types. First: msgspec can read a text without marks.
+        self._msgspec_can_read = not self.has_hooks and not form.has_hidden_defaults
+        # A text that msgspec writes again as it is has all fields, and no others.
+        self._round_trip_suffices = (
+            self._msgspec_can_read
+            and not self._always_needs_flag
+            and not form.has_decimals
+            and not can_lack_defaults(form.tree)
+        )
+        # The form knows no more than msgspec does: there are no marks, and no unknown fields.
+        self._decoding_suffices = (
+            self._round_trip_suffices and not form.has_records and not form.has_zones
+        )
 
     def __repr__(self) -> str:
         return f'Arguments({self.type.__name__})'
 
     def needs_flag(self, text: bytes) -> bool:
         """Return False if a result of `encode` means the same without `EXACT`, to all releases."""
-        return self._is_special or (self._form.has_zones and may_have_zone(text))
+        return self._always_needs_flag or (self._form.has_zones and may_have_zone(text))
 
     def _as_exact(self, arguments: Struct) -> Struct:
         return self.exact_type(**asdict(arguments))
 
     def _decode_plain(self, text: str) -> Struct | None:
         """The fast path of new calls: return the arguments if the text is ready for any log."""
-        if not self._is_native:
+        if not self._msgspec_can_read:
             return None
         try:
             arguments: Struct = self._form.decode(text)
         except (ValidationError, TypeError):
             return None
-        own = encode(arguments) if self._is_evident else self._copier.encode_plain(arguments)
+        own = (
+            encode(arguments) if self._round_trip_suffices else self._copier.encode_plain(arguments)
+        )
         return arguments if own == text.encode() else None
 
     def check(self, text: str, rules: Rules) -> None:
-        """Raise the errors of `decode`."""
-        if text.startswith(_START):
+        """Raise `ValueError` if a new call must not enter the log. Like `decode`, but faster."""
+        if text.startswith(_FLAG_PREFIX):
             text = split_flag(text)[0]
             if self._decode_plain(text) is None:
                 self._copier.decode(text)
-        elif self._has_only_scalars:
+        elif self._decoding_suffices:
             self._form.decode(text)
         elif self._decode_plain(text) is None:
             self.decode(text, rules)
@@ -120,26 +134,26 @@ class Arguments:
 
     def restore(self, text: str | bytes, rules: Rules = CURRENT) -> Struct:
         """Return the arguments of a log entry."""
-        if (
-            self._is_native
-            and rules.version.has_schemas
-            and type(text) is str
-            and _RESERVED_KEY not in text
-        ):
-            try:  # the fast path, without flag and marks
+        has_no_reserved_key = type(text) is str and _RESERVED_KEY not in text
+        if has_no_reserved_key and self._msgspec_can_read and not rules.may_lack_defaults:
+            try:
                 arguments: Struct = self._form.decode(text)
             except ValidationError:
-                pass
+                pass  # such as a date with its zone, which the form reads
             else:
                 return arguments
         text, is_exact = split_flag(text)
-        if not is_exact:
-            return self._copier.restore(text, rules)
-        if self._is_native and _RESERVED_KEY not in text:
+        if is_exact:
+            return self._restore_exact(text)
+        return self._copier.restore(text, rules)
+
+    def _restore_exact(self, text: str) -> Struct:
+        """Return arguments that had the flag. All versions with that flag read them alike."""
+        if self._msgspec_can_read and _RESERVED_KEY not in text:
             try:
                 return self._exact_decoder.decode(text)
             except ValidationError:
-                pass
+                pass  # as in `restore`
         return self._as_exact(self._copier.restore(text))
 
     @cached_property
@@ -154,7 +168,7 @@ class Arguments:
 
     def complete(self, text: str, rules: Rules = CURRENT) -> str:
         """Return the log entry for a call that `decode` has accepted."""
-        if not text.startswith(_START) and self._decode_plain(text) is not None:
+        if not text.startswith(_FLAG_PREFIX) and self._decode_plain(text) is not None:
             return text
         if not rules.has_marks:
             return self._copier.complete(self.without_marks(text), rules)
@@ -191,6 +205,6 @@ class Arguments:
         which differs between nodes during an upgrade.
         """
         text = self.encode(arguments, rules, is_complete=True).decode()
-        if rules.has_marks and self._is_special and self.complete(text, rules) != text:
+        if rules.has_marks and self._always_needs_flag and self.complete(text, rules) != text:
             return add_flag(text)
         return text

@@ -3,7 +3,7 @@
 The encoder alone leaves out some fields, and sets have another order in each process.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import fields, is_dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -26,6 +26,8 @@ from consensual.objects.codec.inspection import (
 from consensual.raft.schema.downgrade import sort_set
 
 T = TypeVar('T')
+
+MayAdd = Callable[[type, str], bool]
 
 SCALARS = frozenset({type(None), bool, int, float, str})
 """Types whose values JSON represents as they are, and that cannot be changed."""
@@ -130,7 +132,7 @@ def describe_state(
     state: Any,
     *,
     is_complete: bool = True,
-    may_add: Callable[[Any, str], bool] = lambda *_: True,
+    may_add: MayAdd = lambda *_: True,
 ) -> Any:
     """Return the JSON types of a value, the same for equal values in all processes.
 
@@ -147,43 +149,57 @@ def describe_state(
     return _describe(value, state, may_add if is_complete else None)
 
 
-def _describe(value: Any, state: Any, may_add: Callable[[Any, str], bool] | None) -> Any:
+def _describe(value: object, state: Any, may_add: MayAdd | None) -> Any:
     """Like `describe_state`. `may_add` is None unless the state is to be complete."""
-    kind: Any = type(value)
-    if kind in CONSTANTS or kind is msgspec.Raw:
+    if type(value) in CONSTANTS or type(value) is msgspec.Raw:
         return state
-    if kind is set or kind is frozenset:
-        if {*map(type, value)} <= {str}:
-            return sorted(state)
-        order = sort_set if may_add else _sort_as_written
-        return order([_describe(*pair, may_add) for pair in zip(value, state, strict=True)])
-    if kind is dict:
-        pairs = zip(value.values(), state.items(), strict=True)
-        return {key: _describe(item, part, may_add) for item, (key, part) in pairs}
-    if isinstance(value, (list, tuple)):
-        return [_describe(*pair, may_add) for pair in zip(value, state, strict=True)]
-    if not isinstance(value, msgspec.Struct):
-        if not isinstance(state, dict):  # such as an enum
-            return state
+    if type(value) is set or type(value) is frozenset:
+        return _describe_set(value, state, may_add)
+    if type(value) is dict:
+        items = _describe_items(value.values(), state.values(), may_add)
+        return dict(zip(state, items, strict=True))
+    if isinstance(value, list | tuple):
+        return _describe_items(value, state, may_add)
+    if isinstance(value, msgspec.Struct):
+        return _describe_struct(value, state, may_add)
+    if isinstance(state, dict):  # a dataclass, or a class of attrs
         return {key: _describe(getattr(value, key), part, may_add) for key, part in state.items()}
-    names = dict(zip(value.__struct_encode_fields__, value.__struct_fields__, strict=True))
+    return state  # such as an enum
+
+
+def _describe_items(
+    items: Iterable[object], states: Iterable[Any], may_add: MayAdd | None
+) -> list[Any]:
+    return [_describe(item, state, may_add) for item, state in zip(items, states, strict=True)]
+
+
+def _describe_set(value: Collection[object], state: list[Any], may_add: MayAdd | None) -> list[Any]:
+    has_only_strings = {*map(type, value)} <= {str}
+    if has_only_strings:
+        return sorted(state)
+    items = _describe_items(value, state, may_add)
+    return _sort_as_written(items) if may_add is None else sort_set(items)
+
+
+def _describe_struct(struct: msgspec.Struct, state: Any, may_add: MayAdd | None) -> Any:
+    names = dict(zip(struct.__struct_encode_fields__, struct.__struct_fields__, strict=True))
     if isinstance(state, list):  # with `array_like`, where a tag can precede the fields
         tag = state[: len(state) - len(names)]
-        parts = zip(names.values(), state[len(tag) :], strict=True)
-        return tag + [_describe(getattr(value, name), part, may_add) for name, part in parts]
-    if may_add and value.__struct_config__.omit_defaults:
-        omitted = {
-            key: item
-            for key, name in names.items()
-            if key not in state
-            and (item := getattr(value, name)) is not msgspec.UNSET
-            and may_add(kind, name)
-        }
+        items = [getattr(struct, name) for name in names.values()]
+        return tag + _describe_items(items, state[len(tag) :], may_add)
+    if may_add is not None and struct.__struct_config__.omit_defaults:
+        omitted = {}
+        for key, name in names.items():
+            item = getattr(struct, name)
+            is_omitted = key not in state and item is not msgspec.UNSET
+            if is_omitted and may_add(type(struct), name):
+                omitted[key] = item
         state = state | msgspec.json.decode(_encode(omitted))
-    return {
-        key: _describe(getattr(value, names[key]), part, may_add) if key in names else part
-        for key, part in state.items()
-    }
+    described = {}
+    for key, part in state.items():
+        is_tag = key not in names
+        described[key] = part if is_tag else _describe(getattr(struct, names[key]), part, may_add)
+    return described
 
 
 def _sort_as_written(items: list[Any]) -> list[Any]:

@@ -276,24 +276,30 @@ class StateCopier(Copier[T]):
             values[field.name] = value
         return form.make(values, rules)
 
-    def _restore_items(self, form: Any, state: Any, rules: Rules) -> Generator[None, None, Any]:
-        restore: Any = partial(self.restore, rules=rules)
-        value: Any = {dict: dict, set: set, frozenset: set}.get(form.cls, list)()
-        add = value.extend if isinstance(value, list) else value.update
+    def _restore_items(
+        self, form: Collection, state: Any, rules: Rules
+    ) -> Generator[None, None, Any]:
+        """Return a large collection, which grows by one chunk in each step."""
+        mutable_class = {frozenset: set, tuple: list}.get(form.cls, form.cls)
+        value: Any = mutable_class()
+        add = value.extend if mutable_class is list else value.update
         if isinstance(state, Batches):
-            for text in (each for each in state.texts if each is not STEP):
-                add(restore(text if isinstance(text, bytes) else encode(decode_part(text))))
+            for part in state.texts:
+                if part is STEP:
+                    continue
+                text = part if isinstance(part, bytes) else encode(decode_part(part))
+                add(self.restore(text, rules))
                 yield
         else:
             for chunk, is_large, _ in divide(state):
                 if is_large and self._inner:
-                    add((yield from self._restore_large_item(form, chunk, rules)))
-                else:
-                    add(
-                        restore(encode(Divided(chunk).join() if isinstance(chunk, dict) else chunk))
-                    )
-                    yield
-        return value if type(value) is form.cls else form.cls(value)
+                    items = yield from self._restore_large_item(form, chunk, rules)
+                    add(items)
+                    continue
+                joined = Divided(chunk).join() if isinstance(chunk, dict) else chunk
+                add(self.restore(encode(joined), rules))
+                yield
+        return value if mutable_class is form.cls else form.cls(value)
 
     def _restore_large_item(
         self, form: Any, chunk: Any, rules: Rules

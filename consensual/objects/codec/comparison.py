@@ -44,32 +44,47 @@ _flatten = chain.from_iterable
 _zone_of = attrgetter('tzinfo', 'fold')
 
 
-def is_small(value: Any) -> bool:
+def is_small(value: object) -> bool:
     """Return whether a value has at most `FEW` nested values. Quick even for a huge value."""
-    columns, count = [[value]], 0
+    columns: list[list[Any]] = [[value]]
+    room = FEW
     while columns:
         column = columns.pop()
         types = [*map(type, column)]
         kinds = {*types}
+        if Batches in kinds:
+            return False
         for kind in kinds:
             values = select(column, types, kind) if len(kinds) > 1 else column
-            if kind is str or kind is bytes:
-                count += sum(map(len, values)) // TEXT_PER_VALUE
-            elif kind not in CONSTANTS and (dump := dump_of(kind)):
-                count += _add_dumps(values, dump, columns)
-            elif issubclass(kind, _CONTAINERS):
-                count += sum(map(len, values))
-                if count <= FEW:
-                    columns += map(list, _columns_of_containers(values, kind))
-            elif kind is Batches:
-                return False
-            elif kind not in CONSTANTS and is_record(kind):  # not a logger that a hook has set
-                names = _names_of(values[0])
-                count += len(values) * len(names)
-                columns += [[*map(getattr, values, repeat(name), repeat(None))] for name in names]
-            if count > FEW:
+            room -= _take_apart(values, columns, room)
+            if room < 0:
                 return False
     return True
+
+
+def _take_apart(values: list[Any], columns: list[list[Any]], room: int) -> int:
+    """Return how many values are directly in some of one class, and add those to `columns`.
+
+    room: containers with more items than this are only counted.
+    """
+    kind = type(values[0])
+    if kind is str or kind is bytes:
+        return sum(map(len, values)) // TEXT_PER_VALUE
+    if kind in CONSTANTS:
+        return 0
+    if dump := dump_of(kind):
+        return _add_dumps(values, dump, columns)
+    if issubclass(kind, _CONTAINERS):
+        count = sum(map(len, values))
+        if count <= room:
+            columns += map(list, _columns_of_containers(values, kind))
+        return count
+    if not is_record(kind):  # such as an enum, or a logger that a hook has set
+        return 0
+    names = _names_of(values[0])
+    for name in names:
+        columns.append([*map(getattr, values, repeat(name), repeat(None))])
+    return len(values) * len(names)
 
 
 def _add_dumps(values: list[Any], dump: Callable[[Any], Any], columns: list[list[Any]]) -> int:
@@ -358,7 +373,8 @@ def _is_constant(kind: type) -> bool:
 
 def _parts_of(value: Any, copy: Any) -> tuple[list[Any], list[Any]]:
     """Return what a value and its copy contain, in the same order."""
-    if container_base_of(type(value)):  # its form has compared the items
+    kind: type = type(value)
+    if container_base_of(kind):  # its form has compared the items
         return _attributes_of_both(value, copy)
     if isinstance(value, dict):
         return [*value, *value.values()], [*copy, *copy.values()]

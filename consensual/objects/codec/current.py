@@ -167,7 +167,7 @@ class CurrentCopier:
             raise self._explain(error) from error.__cause__
 
     def _starts_with_decoder(self, _: Rules, /) -> bool:
-        """Return whether to call `_try_decoder`. Without hooks, `Form.read` tries msgspec itself."""
+        """Return whether to call `_try_decoder`. Without hooks, `Form.read` tries msgspec."""
         return self._form.has_hooks
 
     def _try_decoder(self, text: bytes, rules: Rules) -> Any:

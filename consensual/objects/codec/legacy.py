@@ -40,7 +40,7 @@ from consensual.objects.decimal_context import FindContext
 
 
 class LegacyCopier(CurrentCopier):
-    """What `Copier` does in those versions. It inherits the reading by forms, which obey `Rules`."""
+    """What `Copier` does in those versions. Reading is inherited: the forms obey the rules."""
 
     def __init__(self, form: Form, name: str, context: FindContext, *, is_state: bool) -> None:
         super().__init__(form, name, context, is_state=is_state)

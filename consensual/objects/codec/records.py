@@ -285,26 +285,38 @@ class Record(Form):
 
     def _split(self, text: Text, rules: Rules) -> tuple[dict[str, Raw], dict[str, Mark]]:
         """Return the texts of the known fields, and their marks, by their keys."""
-        if self.is_array:
-            keys = [*(self.tag or ())[:1], *self.fields, 'at the end']
-            items = split(split_array, text)
-            if rules.purpose.is_new and len(items) >= len(keys):
-                raise Misfit(f': Expected `array` of length {len(keys) - 1}, got {len(items)}')
-            parts = dict(zip(keys, items, strict=False))
-        else:
-            parts = split(split_object, text)
-        if self.tag and self.tag[0] in parts and decode(parts.pop(self.tag[0])) != self.tag[1]:
-            raise Misfit(f' does not have the tag {self.tag[1]!r} of {self.name}')
-        marks: dict[str, Mark] = {}
-        if rules.has_marks and MARKS in parts and MARKS not in self.fields:
-            marks = split(_split_marks, parts.pop(MARKS))
-        elif rules.has_marks and rules.purpose.is_untyped:
-            marks = {key: Mark.VALUES for key, it in self.fields.items() if it.prefers_values}
+        parts = self._split_array(text, rules) if self.is_array else split(split_object, text)
+        if self.tag is not None:
+            tag_key, tag = self.tag
+            written_tag = parts.pop(tag_key, None)
+            if written_tag is not None and decode(written_tag) != tag:
+                raise Misfit(f' does not have the tag {tag!r} of {self.name}')
+        marks = self._pop_marks(parts, rules) if rules.has_marks else {}
         if not parts.keys() <= self.fields.keys():
             self._check_unknown(min(parts.keys() - self.fields.keys()), rules)
             parts = {key: part for key, part in parts.items() if key in self.fields}
         self._check_required(parts)
         return parts, marks
+
+    def _split_array(self, text: Text, rules: Rules) -> dict[str, Raw]:
+        """Return the items of a record that is written as an array, by the keys of its fields."""
+        keys = [*self.fields]
+        if self.tag is not None:
+            tag_key, _ = self.tag
+            keys.insert(0, tag_key)
+        items = split(split_array, text)
+        if len(items) > len(keys):
+            if rules.purpose.is_new:
+                raise Misfit(f': Expected `array` of length {len(keys)}, got {len(items)}')
+            keys.append('at the end')  # the name of the unknown field, for `_check_unknown`
+        return dict(zip(keys, items, strict=False))
+
+    def _pop_marks(self, parts: dict[str, Raw], rules: Rules) -> dict[str, Mark]:
+        if MARKS in parts and MARKS not in self.fields:
+            return split(_split_marks, parts.pop(MARKS))
+        if rules.purpose.is_untyped:  # such a caller writes no marks
+            return {key: Mark.VALUES for key, field in self.fields.items() if field.prefers_values}
+        return {}
 
     def _check_unknown(self, key: str, rules: Rules) -> None:
         if rules.purpose.is_new:  # clients read this text; see `older_nodes`

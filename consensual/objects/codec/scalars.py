@@ -181,7 +181,9 @@ class EnumLiteral(Choice):
 
 
 _FOLD = '[_fold=1]'
-_MARKED = re.compile(r'([^\[]+)(?:\[([\w+./-]{1,255})\])?(\[_fold=1\])?', re.ASCII)
+_MARKED = re.compile(
+    r'(?P<stamp>[^\[]+)(?:\[(?P<key>[\w+./-]{1,255})\])?(?P<fold>\[_fold=1\])?', re.ASCII
+)
 
 _HOST_ZONE = 'localtime'
 """The key of a zone that is another one on each host."""
@@ -204,33 +206,47 @@ class Moment(Leaf):
         return True
 
     def write(self, value: Any, rules: Rules) -> Any:
-        """See `Form.write`."""
+        """Return the text of RFC 3339, followed by the marks. Raises `Misfit`."""
         if rules.is_legacy or not isinstance(value, self.moment_class):
             return super().write(value, rules)
-        is_usual = value.tzinfo is None or value.tzinfo is UTC
-        if is_usual and type(value) is self.moment_class and not (value.fold or self.is_limited):
+        is_naive_or_utc = value.tzinfo is None or value.tzinfo is UTC
+        needs_check = type(value) is not self.moment_class or self.is_limited
+        if is_naive_or_utc and not value.fold and not needs_check:
             return msgspec.to_builtins(value)
-        fold = _FOLD if value.fold and rules.has_marks else ''
+        if not rules.has_marks:
+            return self._write_with_offset(value, rules)
+        fold = _FOLD if value.fold else ''
         key = _portable_key_of(value) if rules.version.checks_zone_keys else _key_of(value)
-        if key is None or not rules.has_marks:
-            # In a repeated hour, Python finds a date unequal to all dates of other zones.
-            offset = value.utcoffset()
-            fixed = value.replace(tzinfo=None if offset is None else timezone(offset), fold=0)
-            if rules.drops_marks and isinstance(fixed, datetime) and offset and offset.seconds % 60:
-                fixed = fixed.astimezone(UTC)  # RFC 3339 has no seconds in an offset
-            return super().write(fixed, rules) + fold
+        if key is None:
+            return self._write_with_offset(value, rules) + fold
         super().write(value.replace(tzinfo=UTC), rules)  # checks the class and `tz=False`
         return f'{value.isoformat()}[{key}]{fold}'
 
+    def _write_with_offset(self, value: datetime | time, rules: Rules) -> str:
+        # `Leaf.write` compares the value with its copy. In a repeated hour, Python finds a date
+        # unequal to all dates of other zones, so the offset must replace the zone first.
+        offset = value.utcoffset()
+        zone = None if offset is None else timezone(offset)
+        fixed = value.replace(tzinfo=zone, fold=0)
+        offset_has_seconds = offset is not None and offset.seconds % 60 != 0
+        if offset_has_seconds and rules.drops_marks and isinstance(fixed, datetime):
+            fixed = fixed.astimezone(UTC)  # RFC 3339 has no such offset
+        text: str = super().write(fixed, rules)
+        return text
+
     def parse(self, text: Text, rules: Rules) -> Any:
-        """See `Form.parse`."""
+        """Return the value of a text, with the zone and `fold` of its marks. Raises `Misfit`."""
         state = decode(text)
-        is_marked = rules.has_marks and isinstance(state, str) and state.endswith(']')
-        if not is_marked or (match := _MARKED.fullmatch(state)) is None:
+        may_be_marked = rules.has_marks and isinstance(state, str) and state.endswith(']')
+        marked = _MARKED.fullmatch(state) if may_be_marked else None
+        if marked is None:
             return super().parse(text, rules)
-        stamp, key, fold = match[1], match[2], int(bool(match[3]))
-        if key is None:
-            return super().parse(encode(stamp), rules).replace(fold=fold)
+        fold = 1 if marked['fold'] else 0
+        if marked['key'] is None:
+            return super().parse(encode(marked['stamp']), rules).replace(fold=fold)
+        return self._parse_in_zone(marked['stamp'], marked['key'], fold, rules)
+
+    def _parse_in_zone(self, stamp: str, key: str, fold: int, rules: Rules) -> datetime | time:
         if self.info.tz is False:
             raise Misfit(f' has the time zone {key!r}, but must have none')
         try:
@@ -238,8 +254,9 @@ class Moment(Leaf):
         except ValueError as error:
             raise Misfit(f': {stamp!r:.100} is not a valid {self.name}') from error
         value = written.replace(tzinfo=_find_zone(key), fold=fold)
-        if written.tzinfo is None or not (rules.purpose.is_new or rules.purpose.is_untyped):
-            return value
+        is_from_caller = rules.purpose.is_new or rules.purpose.is_untyped
+        if written.tzinfo is None or not is_from_caller:
+            return value  # a stored text must stay readable when the rules of its zone change
         for each in value, value.replace(fold=1):  # in a repeated hour, the offset tells which
             if each.utcoffset() == written.utcoffset():
                 return each

@@ -195,18 +195,28 @@ class Union(Form):
         if self._json:
             return decode(text)
         parts = _split(text)
-        if not (self.tagged and isinstance(parts, dict)):
+        if not self.tagged or not isinstance(parts, dict):
             return self._find_member(parts).read(text, rules)
         # Without an active version, a new text goes to earlier releases as it is.
-        needs_tag = TAG in parts or (rules.purpose.is_new and not rules.version.has_schemas)
-        if not needs_tag and (reader := find_reader(self._outlines, decode(text))):
-            return reader.read(text, rules)
+        needs_tag = rules.purpose.is_new and not rules.version.has_schemas
+        if TAG not in parts and not needs_tag:
+            reader = find_reader(self._outlines, decode(text))
+            if reader is not None:
+                return reader.read(text, rules)
+        member, member_text = self._remove_tag(parts)
+        return member.read(member_text, rules)
+
+    def _remove_tag(self, parts: dict[str, Raw]) -> tuple[Form, Text]:
+        """Return the member that the tag of an object names, and its text. Raises `Misfit`."""
         tag = decode(parts.pop(TAG, b'null'))
-        if not isinstance(tag, str) or (tagged := self._by_tag.get(tag)) is None:
+        if not isinstance(tag, str) or tag not in self._by_tag:
             raise Misfit(f': "{TAG}" is {tag!r:.100}, but must be one of {sorted(self._by_tag)}')
-        if not tagged.record and parts.keys() != {'value'}:
+        tagged = self._by_tag[tag]
+        if tagged.record:
+            return tagged.form, encode(parts)
+        if parts.keys() != {'value'}:
             raise Misfit(f' must have the field "value" beside "{TAG}", and no other')
-        return tagged.form.read(encode(parts) if tagged.record else parts['value'], rules)
+        return tagged.form, parts['value']
 
     @cached_property
     def _outlines(self) -> dict[Form, Outline]:
@@ -221,13 +231,17 @@ class Union(Form):
         """Return the member without a tag that reads this result of `_split`."""
         kind = KINDS[type(parts)]
         for member in self.members:
-            reads_alone = member.cls or isinstance(member, Moment | EnumLiteral)
-            is_rival = reads_alone and member not in self.tagged and kind in (member.kinds or ())
-            if is_rival and (not isinstance(member, Record) or self._has_own_tag(member, parts)):
+            if member in self.tagged or kind not in (member.kinds or ()):
+                continue
+            if isinstance(member, Record) and not self._has_own_tag(member, parts):
+                continue
+            is_left_to_msgspec = member.cls is None and not isinstance(member, Moment | EnumLiteral)
+            if not is_left_to_msgspec:
                 return member
-        if kind in ('array', 'object') or not self._scalars or self._scalars[0] in self.tagged:
-            raise Misfit(f': Expected `{self.name}`, got `{kind}`')
-        return self._scalars[0]
+        is_scalar = kind not in ('array', 'object')
+        if is_scalar and self._scalars and self._scalars[0] not in self.tagged:
+            return self._scalars[0]
+        raise Misfit(f': Expected `{self.name}`, got `{kind}`')
 
     def _has_own_tag(self, member: Record, parts: Any) -> bool:
         if member.tag is None:

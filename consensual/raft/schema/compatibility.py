@@ -187,30 +187,37 @@ class Comparison:
 
     def _compare_all(self) -> Iterator[str]:
         """Yield what the new schema lacks, for each command and state component; '' if nothing."""
-        new, old = self._new, self._old
-        for name, command in old.commands.items():
-            if name not in new.commands:
+        for name, old in self._old.commands.items():
+            new = self._new.commands.get(name)
+            if new is None:
                 yield f'the command {name!r}'
-            elif command.parameters is not None:
-                parameters, result = Location('parameter', name), Location('result', name)
-                yield self._compare(new.commands[name].parameters, command.parameters, parameters)
-                yield self._compare(new.commands[name].result, command.result, result)
-        for prefix in sorted(old.state.keys() | new.state.keys()) if old.state else ():
-            where = Location('attribute', path=(prefix[:-1],) if prefix else ())  # without the dot
-            if prefix not in new.state:
-                before = old.state[prefix]  # an object without attributes may give way to parts
-                is_empty = not prefix and before is not None and old.types[before] == Record(())
-                yield '' if is_empty and new.state else str(where)
-            elif prefix not in old.state:
-                if new.state[prefix] is None:
-                    yield f'data without {where} (it cannot have its own snapshot() and restore())'
-                else:
-                    record: Any = new.types[new.state[prefix]]
-                    yield self._add(new.state[prefix], record.fields, where)
-            elif (new.state[prefix] is None) is not (old.state[prefix] is None):
-                yield f'the earlier way to write snapshots of {where}'
-            elif new.state[prefix] is not None:
-                yield self._compare(new.state[prefix], old.state[prefix], where)
+            elif old.parameters is not None:
+                yield self._compare(new.parameters, old.parameters, Location('parameter', name))
+                yield self._compare(new.result, old.result, Location('result', name))
+        if self._old.state:
+            for prefix in sorted(self._old.state.keys() | self._new.state.keys()):
+                yield self._compare_component(prefix)
+
+    def _compare_component(self, prefix: str) -> str:
+        """Return what the new schema lacks of one component of the state; '' if nothing."""
+        where = Location('attribute', path=(prefix[:-1],) if prefix else ())  # without the dot
+        # The positions of its records. A component with its own snapshots has None.
+        new = self._new.state.get(prefix)
+        old = self._old.state.get(prefix)
+        if prefix not in self._new.state:
+            had_no_attributes = old is not None and self._old.types[old] == Record(())
+            gives_way_to_parts = prefix == '' and had_no_attributes and bool(self._new.state)
+            return '' if gives_way_to_parts else str(where)
+        if prefix not in self._old.state:
+            if new is None:
+                return f'data without {where} (it cannot have its own snapshot() and restore())'
+            record: Any = self._new.types[new]
+            return self._add(new, record.fields, where)
+        if new is None and old is None:
+            return ''
+        if new is None or old is None:
+            return f'the earlier way to write snapshots of {where}'
+        return self._compare(new, old, where)
 
     def _compare(self, new: Any, old: Any, where: Location) -> str:
         """Return what a new type lacks to read all values of an old one; '' if nothing."""
