@@ -1,4 +1,4 @@
-"""While protocol version 3 or an earlier one is active, all texts are those of release 3."""
+"""While an earlier protocol version is active, all texts are those of its releases."""
 
 import json
 import os
@@ -68,3 +68,20 @@ def test_texts_and_schemas_are_those_of_release_3(tmp_path: Path) -> None:
             if new[key] != old[key]
         ]
     assert not differences, '\n'.join(differences)
+
+
+def test_texts_and_schemas_are_those_of_release_4(tmp_path: Path) -> None:
+    release = check_out('cd2ade7b', tmp_path / 'code', 'consensual')
+    leaves = AWKWARD | {'IPv6Address': ["IPv6Address('::ffff:127.0.0.1')"]}
+    cases: list[Any] = [[name, [each], [], 4] for name, values in leaves.items() for each in values]
+
+    @seed(4)
+    @settings(drawing, phases=[Phase.generate], max_examples=100)
+    @given(cases_of(2, LEAVES, AWKWARD))
+    def draw(case: Any) -> None:
+        cases.append([case[0].annotation, case[1], [], 4])
+
+    draw()
+    own = transcribe(cases, ROOT, tmp_path)
+    for case, new, old in zip(cases, own, transcribe(cases, release, tmp_path), strict=True):
+        assert new == old, case
