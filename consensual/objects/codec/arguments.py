@@ -134,8 +134,8 @@ class Arguments:
 
     def restore(self, text: str | bytes, rules: Rules = CURRENT) -> Struct:
         """Return the arguments of a log entry."""
-        has_no_reserved_key = type(text) is str and _RESERVED_KEY not in text
-        if has_no_reserved_key and self._msgspec_can_read and not rules.may_lack_defaults:
+        has_fast_path = self._msgspec_can_read and not rules.may_lack_defaults
+        if has_fast_path and type(text) is str and _RESERVED_KEY not in text:
             try:
                 arguments: Struct = self._form.decode(text)
             except ValidationError:

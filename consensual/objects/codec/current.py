@@ -151,9 +151,11 @@ class CurrentCopier:
 
     def restore(self, text: bytes, rules: Rules) -> Any:
         """Return the value of a stored text."""
+        if not self._is_state:
+            rules = rules.for_calls
         if not self.has_hooks:
-            return self._read(text, self._adapt(rules))
-        return run_in(self._context(), partial(self._read, text), self._adapt(rules))
+            return self._read(text, rules)
+        return run_in(self._context(), partial(self._read, text), rules)
 
     def _read(self, text: bytes, rules: Rules) -> Any:
         if self._form.is_native and self._starts_with_decoder(rules):
