@@ -41,8 +41,9 @@ from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.decimal_context import FindContext, run_in
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.upgrades.active_schema import Downgrade
+from consensual.objects.upgrades.description import Attribute
 from consensual.objects.upgrades.ready_parts import settings_of
-from consensual.objects.upgrades.schema import STANDS_FOR, Attribute
+from consensual.objects.upgrades.schema import STANDS_FOR
 from consensual.raft import SupportsSnapshot
 from consensual.raft.chunks import Batches, Divided, join
 from consensual.raft.parameters import check_round_trip

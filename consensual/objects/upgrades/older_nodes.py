@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from consensual._handles.methods import FieldKey, JsonPath
 from consensual.objects.codec.arguments import EXACT, Arguments, split_flag
 from consensual.objects.codec.rules import CURRENT, LEGACY
-from consensual.objects.upgrades.schema import Description
+from consensual.objects.upgrades.description import Description
 from consensual.raft.errors import NotInUse
 from consensual.raft.schema.downgrade import Downgrader, Unused
 from consensual.raft.schema.types import MARKS, Record, Schema
