@@ -1,6 +1,7 @@
 """What lets different versions of a replicated class run in one cluster (design §4, "Upgrades").
 
 schema         describes the commands and the state of a class, so that versions can be compared
+description    the types in such a schema
 active_schema  keeps what is not active yet out of commands and snapshots
 ready_parts    the protocol version that has added each name of `consensual.collections`
 announcements  the commands that a member lacks, which the others then reject
