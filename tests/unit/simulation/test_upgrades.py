@@ -48,13 +48,15 @@ def test_command_is_sent_only_after_its_program_is_committed(cluster: MixedClust
     """
     old, new = Version(2, 1), Version(2, 2)  # the new one has the command `rent`
     found(cluster, old)
-    for name in 'abc':
+    cluster.nodes['c'].crash()  # so that nothing is activated yet
+    for name in 'ab':
         cluster.start(name, new)
     cluster.wait('a leader', lambda: cluster.leader is not None)
     first = cluster.leader
     assert first is not None
     life = cluster.life_of(first)
     life.call('sell', life.node.execute('sell', {'number': 1, 'kind': 'sale'})).result()
+    cluster.start('c', new)
 
     def has_new_program() -> bool:
         return has_all(cluster.nodes[first].latest.program, VERSIONS[new])

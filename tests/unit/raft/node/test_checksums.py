@@ -6,14 +6,13 @@ from zlib import crc32
 
 import pytest
 
-from consensual.raft.core.versions import Program, changes_of
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
 from consensual.raft.handlers import Outcome, failure_of
 
 
 def sum_of(outcome, protocol=3):
     checksums = OutcomeChecksums()
-    checksums.begin(1, changes_of(Program(protocol)))
+    checksums.begin(1, protocol)
     checksums.add('go', outcome, 2)
     checksums.end_interval(2)
     return checksums.latest.sums['go']
