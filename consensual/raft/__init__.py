@@ -20,8 +20,7 @@ if TYPE_CHECKING:
     from consensual.raft.driver.metrics import NodeMetrics, PeerMetrics
     from consensual.raft.driver.operations import Operations
     from consensual.raft.driver.reports import MemberReport, Unverified, Verification
-    from consensual.raft.driver.requests.commands import PendingCommand
-    from consensual.raft.driver.requests.rounds import PendingRound
+    from consensual.raft.driver.requests.pending import PendingCommand, PendingRound
     from consensual.raft.driver.status import NodeStatus
     from consensual.raft.errors import ConsensualError, ReceiverUnavailable
     from consensual.raft.handlers import CommandHandler
@@ -66,8 +65,8 @@ else:
             'Observer': 'consensual.raft.interfaces',
             'Operations': 'consensual.raft.driver.operations',
             'PeerMetrics': 'consensual.raft.driver.metrics',
-            'PendingCommand': 'consensual.raft.driver.requests.commands',
-            'PendingRound': 'consensual.raft.driver.requests.rounds',
+            'PendingCommand': 'consensual.raft.driver.requests.pending',
+            'PendingRound': 'consensual.raft.driver.requests.pending',
             'PreparedCommand': 'consensual.raft.calls.bulk',
             'Problem': 'consensual.raft.overview',
             'Processor': 'consensual.raft.interfaces',

@@ -18,8 +18,7 @@ from consensual.raft.calls.bulk import Round
 from consensual.raft.calls.places import WaitKind
 from consensual.raft.core.log import Command
 from consensual.raft.driver.requests.command_check import refusal_of
-from consensual.raft.driver.requests.commands import PendingCommand
-from consensual.raft.driver.requests.rounds import PendingRound
+from consensual.raft.driver.requests.pending import PendingCommand, PendingRound
 from consensual.raft.errors import (
     ClusterError,
     ConsensualError,

@@ -13,7 +13,7 @@ from functools import partial
 from itertools import repeat
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -27,8 +27,15 @@ from consensual.raft.core.messages import Accepted, Pressure, Propose, Reason, R
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.sessions import Rejection, Session
 from consensual.raft.driver.apply.entries import AppliedCommands
-from consensual.raft.driver.requests.base import LeaderCall, LeaderRequests
+from consensual.raft.driver.requests.base import LeaderRequests
 from consensual.raft.driver.requests.command_check import CommandCheck, refusal_of
+from consensual.raft.driver.requests.pending import (
+    COMMAND_OVERHEAD,
+    Key,
+    Payload,
+    PendingCommand,
+    PendingRound,
+)
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import CHECK_MAJORITY
 from consensual.raft.driver.workload import FIRST_COST, WINDOW
@@ -42,9 +49,6 @@ from consensual.raft.errors import (
 )
 from consensual.raft.handlers import Outcome, declared_in, find_urgent_commands, summarise_failure
 
-if TYPE_CHECKING:
-    from consensual.raft.driver.requests.rounds import PendingRound
-
 MAX_WAITING_SIZE = 1 << 26
 """Bytes of memory for all commands that callers wait for, with `COMMAND_OVERHEAD` for each.
 
@@ -53,57 +57,10 @@ Further commands are rejected with `Overloaded`."""
 RESERVE = 1.25
 """Urgent commands may fill each limit up to this factor."""
 
-COMMAND_OVERHEAD = 256
-"""Approximate bytes of memory that a command needs in addition to its text."""
-
-Payload = Command | OpenSession
-Key = tuple[int, int] | str
-"""Session and sequence number of a command, or the id of a request for a new session."""
-
-
 _action_of, _deadline_of = attrgetter('action'), attrgetter('deadline')
 
 
-class PendingCommand(LeaderCall):
-    """One command, or request for a new session, that a caller waits for.
-
-    owner: sends the command, and completes the call.
-    size: the bytes of memory for its text.
-    is_urgent: see `CommandHandler`.
-    cost, admitted_at: its estimated seconds of work, and when it became pending; see `Workload`.
-    is_complete: `text`, the parameters as JSON, needs no defaults filled in; see `CheckedText`.
-    payload: the content of its log entry; None until the command has a sequence number.
-    key: identifies the payload; None while `payload` is None.
-    is_proposed: it was sent to a leader, so it may have been applied.
-    unfit_since: `CommandCheck.rounds` when this node first found that not all members may
-        understand the command; None if it has not found that.
-    """
-
-    owner: 'CommandRequests'
-    action: str
-    text: str
-    size: int
-    is_complete: bool = False
-    payload: Payload | None = None
-    key: Key | None = None
-    is_proposed: bool = False
-    unfit_since: int | None = None
-    is_urgent: bool = False
-    cost: float = 0.0
-    admitted_at: float = 0.0
-
-    def __repr__(self) -> str:  # without the parameters, which may be secret
-        return f'PendingCommand({self.action!r}, {len(self.action) + len(self.text)} characters)'
-
-    def abandon(self) -> bool:
-        """Cancel the call. Return whether it was sent to a leader, so that it may be applied."""
-        self.future.cancel()
-        if self.future.cancelled():
-            self.owner.abandon(self)
-        return self.is_proposed
-
-
-AnyCommandCall = TypeVar('AnyCommandCall', bound='PendingCommand | PendingRound')
+AnyCommandCall = TypeVar('AnyCommandCall', bound=PendingCommand | PendingRound)
 
 
 class CommandSender(LeaderRequests[AnyCommandCall]):

@@ -23,75 +23,21 @@ from consensual.raft.core.log import Command
 from consensual.raft.core.messages import Accepted, Propose, Reply
 from consensual.raft.core.sessions import Rejection, Session
 from consensual.raft.driver.apply.entries import AppliedCommands
-from consensual.raft.driver.requests.base import LeaderCall
 from consensual.raft.driver.requests.command_check import CommandCheck
 from consensual.raft.driver.requests.commands import (
-    COMMAND_OVERHEAD,
     FORGOTTEN,
     LOST,
     MAX_WAITING_SIZE,
     CommandRequests,
     CommandSender,
+)
+from consensual.raft.driver.requests.pending import (
     PendingCommand,
+    PendingRound,
 )
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, OutcomeUnknown, Overloaded, SessionLost
 from consensual.raft.handlers import Outcome, declared_in, summarise_failure
-
-
-class PendingRound(LeaderCall):
-    """A round that a caller waits for. `future` gets None, or the error of the remaining commands.
-
-    count: the commands from this position on are not sent.
-    refusal: why not; None if all are sent.
-    is_own: this node numbers the commands, not a client.
-    session, first, lowest: the numbers of the first command; see `Command`. No session is 0.
-    withheld: outcomes that follow those in `round`, and may be wrong; see `Applier.is_suspect`.
-    sent: the commands before this position are with the present leader.
-    proposed: those before this position were sent to any leader.
-    """
-
-    owner: 'RoundRequests'
-    round: Round
-    count: int
-    refusal: ConsensualError | None
-    withheld: list[Outcome]
-    is_own: bool = True
-    session: int = 0
-    first: int = 0
-    lowest: int = 0
-    sent: int = 0
-    proposed: int = 0
-    unfit_since: int | None = None
-
-    def __repr__(self) -> str:
-        return f'PendingRound({self.position} of {self.count} commands)'
-
-    @property
-    def position(self) -> int:
-        """The position of the first command that is not known to be applied."""
-        return len(self.round.outcomes) + len(self.withheld)
-
-    @property
-    def action(self) -> str:
-        """The name of the first command without an outcome."""
-        return self.round.actions[len(self.round.outcomes)]
-
-    @property
-    def is_proposed(self) -> bool:
-        """Whether a command without an outcome may have been applied."""
-        return self.proposed > len(self.round.outcomes) or bool(self.withheld)
-
-    @property
-    def size(self) -> int:
-        """Approximate bytes of memory."""
-        return self.round.size + COMMAND_OVERHEAD * len(self.round.actions)
-
-    def abandon(self) -> bool:
-        """Cancel the call. Return `is_proposed`."""
-        self.future.cancel()
-        self.owner.abandon(self)
-        return self.is_proposed
 
 
 class RoundRequests(CommandSender[PendingRound]):
