@@ -63,6 +63,16 @@ OVERLOAD = (
         ),
     ),
     Mutant(
+        'messages_of_clients_never_wait',
+        Edit('../http/client/inbox.py', '        if self._is_slice_over:', '        if False:'),
+        'the messages of clients get a bounded share of each iteration',
+        0,
+        killed_by=(
+            'tests/unit/handles/test_client_bursts.py',
+            'test_burst_is_admitted_in_slices_and_in_order',
+        ),
+    ),
+    Mutant(
         'capture_counts_as_overload',
         Edit(
             'driver/workload.py',
