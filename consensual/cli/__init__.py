@@ -9,7 +9,19 @@ from io import TextIOWrapper
 from typing import Any
 
 from consensual import __version__
-from consensual.cli import admin, backup, bench, demo, describe, kv, replay, serve, status, storage
+from consensual.cli import (
+    admin,
+    backup,
+    bench,
+    demo,
+    describe,
+    kv,
+    replay,
+    serve,
+    state,
+    status,
+    storage,
+)
 from consensual.cli.text_input import reject_tokens
 
 
@@ -41,6 +53,7 @@ def main(arguments: Sequence[str]) -> int:
     status.add_to(commands)
     admin.add_to(commands)
     describe.add_to(commands)
+    state.add_to(commands)
     backup.add_to(commands)
     kv.add_to(commands)
     bench.add_to(commands)

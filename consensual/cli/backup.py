@@ -43,7 +43,6 @@ def add_to(commands: Any) -> None:
 
 async def back_up(client: RestClient, options: argparse.Namespace) -> int:
     """Write the backup, and print what it contains."""
-    from consensual.http.rest.backups import receive_backup  # noqa: PLC0415 - needs aiohttp
     from consensual.storage import backup as files  # noqa: PLC0415 - needs SQLite
 
     path: Path = options.path
@@ -51,21 +50,11 @@ async def back_up(client: RestClient, options: argparse.Namespace) -> int:
         files.check_writable(path, replace=options.force)
     except StorageError as error:
         raise RequestError(str(error), MISUSED) from error
-    received = 0
-
-    def add(size: int) -> None:
-        nonlocal received
-        received += size
-
-    with progress(lambda: f'{received / MEGABYTE:.1f} MB received'):
-        backup = await client.ask(
-            'GET',
-            '/backup',
-            timeout=options.timeout,
-            receive=lambda response: receive_backup(response, add, path.parent),
-        )
+    backup = await fetch_backup(client, options.timeout, path.parent)
     try:
-        with progress(lambda: f'{received / MEGABYTE:.1f} MB received, writing {path}'):
+        with progress(
+            lambda: f'{len(backup.snapshot.data) / MEGABYTE:.1f} MB received, writing {path}'
+        ):
             await asyncio.to_thread(files.write_backup, path, backup, replace=options.force)
     except StorageError as error:
         raise RequestError(f'no backup was written: {error}', FAILED) from error
@@ -73,3 +62,22 @@ async def back_up(client: RestClient, options: argparse.Namespace) -> int:
     text = f'{path}: cluster {cluster_id} up to entry {snapshot.index} of term {snapshot.term}'
     print(printable(f'{text}, {len(snapshot.data)} bytes'))
     return DONE
+
+
+async def fetch_backup(client: RestClient, timeout: float, directory: Path | None = None) -> Any:
+    """Return the result of `receive_backup` for the cluster, and show the progress."""
+    from consensual.http.rest.backups import receive_backup  # noqa: PLC0415 - needs aiohttp
+
+    received = 0
+
+    def add(size: int) -> None:
+        nonlocal received
+        received += size
+
+    with progress(lambda: f'{received / MEGABYTE:.1f} MB received'):
+        return await client.ask(
+            'GET',
+            '/backup',
+            timeout=timeout,
+            receive=lambda response: receive_backup(response, add, directory),
+        )

@@ -196,6 +196,10 @@ def export(options: argparse.Namespace) -> None:
 
         reader.require_wal()
         _, first_index = reader.node() or NOTHING_WRITTEN
+        has_only_snapshot = first_index > 1 and next(reader.entries(first_index), None) is None
+        if has_only_snapshot:
+            hint = f'to print its state, run `consensual state --backup {options.path}`'
+            print(printable(f'storage: the file has no log entries; {hint}'), file=sys.stderr)
         for index, entry in enumerate(reader.entries(first_index), first_index):
             if last is not None and index > last:
                 break

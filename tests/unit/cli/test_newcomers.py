@@ -25,7 +25,7 @@ IS_A_DIRECTORY = 'Is a directory' if os.name == 'posix' else 'Permission denied'
 COMMANDS = (
     *('serve', 'status', 'attach', 'detach', 'transfer', 'snapshot', 'solo', 'call', 'bench'),
     *('demo', 'replay', 'storage', 'storage inspect', 'storage verify', 'storage export'),
-    *('storage readdress', 'storage discard'),
+    *('storage readdress', 'storage discard', 'state'),
     *('kv', 'kv get', 'kv put', 'kv delete', 'kv cas', 'kv range'),
 )
 

@@ -1,0 +1,71 @@
+"""Decodes the data of a backup, and replaces them. No node takes part."""
+
+from collections.abc import Collection
+from io import BytesIO
+from itertools import chain
+from zlib import crc32
+
+from msgspec import MsgspecError
+from msgspec.structs import replace
+
+from consensual.raft.core.effects import Stored
+from consensual.raft.core.snapshot_data import chunks_of
+from consensual.raft.core.versions import Program, extend, protocol_version_of
+from consensual.raft.driver.apply import snapshot_codec
+from consensual.raft.errors import InvalidParameters, StorageCorrupted
+from consensual.raft.handlers import describe
+from consensual.raft.interfaces import StateMachine
+
+
+class BackupContents:
+    """The whole of a backup, in memory. Raises `StorageCorrupted` if it is damaged.
+
+    state: that of the state machine, as JSON types.
+    schedule: the timers and leases.
+    protocol_version: the one under which the backup was made.
+    """
+
+    def __init__(self, backup: Stored) -> None:
+        if backup.snapshot is None:
+            raise InvalidParameters('this is not a backup: it has no snapshot')
+        self._backup = backup
+        self._snapshot = backup.snapshot
+        data = b''.join(chunks_of(self._snapshot.data))
+        if crc32(data) != self._snapshot.checksum:
+            raise StorageCorrupted('the backup is damaged: make another one')
+        try:
+            decoded = snapshot_codec.decode(BytesIO(data))
+        except (MsgspecError, LookupError) as error:
+            raise StorageCorrupted(
+                f'the backup cannot be decoded ({error}): use the release that has made it'
+            ) from error
+        self.state = decoded.state
+        self.schedule = decoded.schedule
+        self.protocol_version = protocol_version_of(self._snapshot.configuration.program)
+        # No call is retried in another cluster. But `Sessions.batched` counts for indexes.
+        self._sessions = decoded.sessions
+        self._sessions.by_id.clear()
+
+    def find_first_version(self, machine: StateMachine, changes: Collection[str]) -> Program:
+        """Return what a new cluster of this machine activates, in the backup's environment."""
+        active = self._snapshot.configuration.program or Program()
+        own = describe(None, machine, changes)
+        return extend(None, replace(own, environment=active.environment))
+
+    def encode(self, state: object, version: Program) -> Stored:
+        """Return a backup with this state and version, `schedule` as it is now, and no sessions.
+
+        Index, term and time stay, so tokens and the clock go on rising; see `core.epochs`.
+
+        state: see `MachineHooks.view`.
+        """
+        lines = chain(
+            snapshot_codec.session_lines(self._sessions, self.schedule),
+            snapshot_codec.encode_in_batches(state),
+        )
+        data = b''.join(snapshot_codec.join_lines(snapshot_codec.without_steps(lines)))
+        configuration = replace(self._snapshot.configuration, program=version)
+        snapshot = replace(
+            self._snapshot, configuration=configuration, data=data, checksum=crc32(data)
+        )
+        return replace(self._backup, snapshot=snapshot)

@@ -1,0 +1,90 @@
+"""`consensual state` prints a backup, or a running cluster, without the class of the object."""
+
+import json
+from dataclasses import dataclass, field
+
+import pytest
+import pytest_asyncio
+
+from consensual import command, context
+from consensual.collections import Counter
+from consensual.storage.backup import write_backup
+from tests.unit.cli.served_cluster import cluster_served, consensual, run
+from tests.unit.http.serving import Guarded
+from tests.unit.objects.clusters import one_node
+
+pytestmark = pytest.mark.asyncio
+
+NOTE = 'é\x1b[2J\x9b\u2028\n'
+
+
+@dataclass
+class Diary:
+    notes: dict[str, str] = field(default_factory=dict)
+    visits: Counter = field(default_factory=Counter)
+
+    @command
+    def write(self, name: str, note: str) -> None:
+        self.notes[name] = note
+        context().call_later(3600, self.visits.add, 2, key='visit')
+
+
+@pytest_asyncio.fixture
+async def backup(tmp_path):
+    async with one_node(Diary()) as cluster:
+        await cluster.state.write('a.b', NOTE)
+        write_backup(tmp_path / 'backup.db', await cluster.node.operations.back_up())
+    return tmp_path / 'backup.db'
+
+
+async def test_state_is_printed_whole_or_by_attribute_without_control_characters(backup, capsys):
+    for path, expected in (
+        ([], {'notes': {'a.b': NOTE}, 'visits': {'value': 0}}),
+        (['visits'], {'value': 0}),
+        (['notes.a.b'], NOTE),
+    ):
+        assert run('state', '--backup', backup, *path) == 0
+        output = capsys.readouterr().out
+        assert json.loads(output) == expected
+        assert output.replace('\n', '').isprintable()
+
+
+async def test_timers_are_printed_with_their_arguments(backup, capsys):
+    assert run('state', '--backup', backup, '--timers') == 0
+    (timer,) = json.loads(capsys.readouterr().out)
+    assert timer.pop('time') >= 3600
+    assert timer == {
+        'command': 'visits.add',
+        'arguments': {'amount': 2},
+        'key': 'visit',
+        'set_by': '',
+    }
+
+
+async def test_wrong_attribute_or_file_is_explained(backup, capsys):
+    assert run('state', '--backup', backup, 'note') == 1
+    assert 'notes, visits' in capsys.readouterr().err
+    assert run('state', '--backup', backup, 'visits.value.x') == 1
+    assert 'state.visits.value has no' in capsys.readouterr().err
+    assert run('state', '--backup', backup.with_name('missing.db')) == 2
+    assert 'missing.db' in capsys.readouterr().err
+
+
+async def test_export_of_a_backup_points_to_state(backup, capsys):
+    assert run('storage', 'export', backup) == 0
+    output = capsys.readouterr()
+    assert output.out == ''
+    assert f'consensual state --backup {backup}' in output.err
+
+
+async def test_running_store_is_printed_as_its_snapshot(capsys):
+    async with cluster_served(1) as (node,):
+        await node.execute('put', {'key': 'colour', 'value': 'red'})
+        assert await consensual('state', 'records', '--node', node.url) == 0
+    assert [*json.loads(capsys.readouterr().out)] == ['colour']
+
+
+async def test_running_cluster_needs_a_token(capsys):
+    async with cluster_served(1, access=Guarded()) as (node,):
+        assert await consensual('state', '--node', node.url) == 5
+    assert capsys.readouterr().out == ''
