@@ -405,6 +405,28 @@ class Attributes:
             values[name] = yield from steps(value, rules)
         return values
 
+    def decode_migrated(self, state: object, place: str) -> Any:
+        """Like `decode`, for `migrate_backup`. What `state` lacks is left out, and so stays.
+
+        place: where `state` is, for a `ValueError`.
+        """
+        if self._is_own:
+            return deepcopy(state)  # `restore` may consume it
+        if not isinstance(state, dict):
+            raise ValueError(f'{place} must be a dict with the attributes of {self._class}')  # noqa: TRY004
+        values = {}
+        for name, value in state.items():
+            stored = self._stored.get(name)
+            inner = f'{place}.{name}'
+            if stored is None:
+                raise ValueError(f'the new class would lose {inner}: convert or delete it')
+            if isinstance(stored, Attributes):
+                values[name] = stored.decode_migrated(value, inner)
+            else:
+                reader = StateCopier[Any](stored.form, inner, self._context)
+                values[name] = reader.restore(msgspec.json.encode(value), CURRENT.migrating)
+        return values
+
     def _find_default(self, name: str, rules: Rules) -> tuple[bytes, Rules]:
         """Return the text of an attribute that an upgrade has added, and the rules that read it."""
         encode = partial(run_in, self._context(), partial(self._encode_default, name))

@@ -19,6 +19,7 @@ from consensual.objects.codec.forms import (
     Misfit,
     Text,
     encode,
+    split,
     split_object,
 )
 from consensual.objects.codec.models import explain_unstored
@@ -138,6 +139,8 @@ class Model(Converted):
 
     def parse(self, text: Text, rules: Rules) -> Any:
         """See `Form.parse`."""
+        if rules.purpose.is_migrating:
+            text = self._update_flags(text)
         stored = self.stored.read(text, rules)
         if (
             rules.purpose.is_untyped and stored.model__set is None
@@ -147,6 +150,13 @@ class Model(Converted):
             if rules.has_marks:
                 stored = replace(stored, **self._convert_defaults(stored, names))
         return self.load(stored)
+
+    def _update_flags(self, text: Text) -> bytes:
+        """Return a text whose "$set" names its present fields. One that was added counts as set."""
+        fields = split(split_object, text)
+        old = split(split_object, fields.get('$set', b'{}'))
+        flags = {name: old.get(name, True) for name in self.cls.model_fields if name in fields}
+        return encode({**fields, '$set': flags})
 
     def _convert_defaults(self, stored: Any, given: Container[str]) -> dict[str, object]:
         """Return the defaults that `validate_default` turns into values of their annotations."""

@@ -219,7 +219,7 @@ class Field:
         odd, state = self.odd_default, decode(text)
         if odd is not None and odd.mark is mark and odd.text == encode(state):
             return deepcopy(odd.value)
-        if rules.purpose.is_new or mark in (Mark.DEFAULT, Mark.NONE):
+        if rules.purpose.is_new or rules.purpose.is_migrating or mark in (Mark.DEFAULT, Mark.NONE):
             return self.form.read(text, rules)
         # The class had this default when the text was stored.
         return float(state) if mark is Mark.FLOAT else state

@@ -321,6 +321,8 @@ class Record(Form):
     def _check_unknown(self, key: str, rules: Rules) -> None:
         if rules.purpose.is_new:  # clients read this text; see `older_nodes`
             raise Misfit(f': Object contains unknown field `{key}`')
+        if rules.purpose.is_migrating:
+            raise Misfit(f' has the field {key!r}, which the new class lacks: convert or delete it')
         if not self.ignores_fields:
             raise Misfit(f': {self.name} does not have all of the stored fields')
         if rules.refuses_unknown_fields:

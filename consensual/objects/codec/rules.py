@@ -80,6 +80,7 @@ class Purpose:
     is_strict: also in the state, an int does not fit to `float`.
     is_unmarked: the receiver of the text reads no marks.
     needs_all_fields: the reader must not lose a field that its class lacks.
+    is_migrating: a user has edited a stored text for another class; see `objects.migration`.
     """
 
     is_state: bool = True
@@ -91,6 +92,7 @@ class Purpose:
     is_strict: bool = False
     is_unmarked: bool = False
     needs_all_fields: bool = False
+    is_migrating: bool = False
 
 
 class Rules:
@@ -165,6 +167,11 @@ class Rules:
     def refusing_unknown_fields(self) -> 'Rules':
         """These rules for a reader that must not lose a field."""
         return self._with_purpose(needs_all_fields=True)
+
+    @cached_property
+    def migrating(self) -> 'Rules':
+        """These rules for a stored text that a user has edited for another class."""
+        return self._with_purpose(needs_all_fields=True, is_migrating=True)
 
     @cached_property
     def exact(self) -> 'Rules':
