@@ -138,7 +138,7 @@ class CallsInFlight:
 
     def __init__(self) -> None:
         self._calls: dict[int, PendingCall] = {}
-        self._count = 0.0
+        self._discount = 0.0  # half of the number of watches that wait
         self._size = 0
 
     def __iter__(self) -> Iterator[PendingCall]:
@@ -149,28 +149,33 @@ class CallsInFlight:
 
     def has_room(self) -> bool:
         """Return whether `WINDOW` and `WINDOW_SIZE` allow another call."""
-        return self._count < WINDOW and self._size < WINDOW_SIZE
+        return len(self._calls) - self._discount < WINDOW and self._size < WINDOW_SIZE
 
     def has_room_for(self, calls: Collection[PendingCall]) -> bool:
         """Return whether they allow all these calls."""
         size = self._size + sum(map(attrgetter('size'), calls))
-        return self._count + len(calls) <= WINDOW and size <= WINDOW_SIZE
+        return len(self._calls) - self._discount + len(calls) <= WINDOW and size <= WINDOW_SIZE
 
     def has_reserve(self) -> bool:
         """Return whether they allow another urgent call."""
-        return self._count < RESERVE * WINDOW and self._size < RESERVE * WINDOW_SIZE
+        return (
+            len(self._calls) - self._discount < RESERVE * WINDOW
+            and self._size < RESERVE * WINDOW_SIZE
+        )
 
     def add(self, call: PendingCall) -> None:
         """Add a call that was given its number."""
         self._calls[call.number] = call
-        self._count += 0.5 if call.seen else 1
+        if call.seen:
+            self._discount += 0.5
         self._size += call.size
 
     def pop(self, number: int) -> PendingCall | None:
         """Remove and return the call with that number, or None."""
         call = self._calls.pop(number, None)
         if call is not None:
-            self._count -= 0.5 if call.seen else 1
+            if call.seen:
+                self._discount -= 0.5
             self._size -= call.size
         return call
 
