@@ -174,6 +174,7 @@ class Dashboard:
 
     async def state(self, _: web.Request) -> web.StreamResponse:
         """Return what the page shows, apart from the keys of a key-value store."""
+        await self._view.wait_for_reports()
         state = self._view.read()
         state['has_keys'] = self._has_keys()
         state['application'] = self._node.overview().rows()

@@ -4,13 +4,16 @@ While a page is open, this node requests reports from all members about once a s
 pages are open. The node's own status is always up to date, so the page shows a new leader at once.
 """
 
+import asyncio
 import time
 from asyncio import Task, create_task, gather, get_running_loop, sleep
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from msgspec import Struct, to_builtins
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual import raft
@@ -32,19 +35,20 @@ class Member(Struct):
     snapshot_progress: the share of a snapshot that it has received; None if it receives none.
     seconds_since_reply: time since its last report; None if there was none.
 
-    For the other fields, see `NodeStatus`, `NodeMetrics` and `MemberReport`.
+    For the other fields, see `NodeStatus`, `NodeMetrics` and `MemberReport`. Their figures are
+    None until the member has reported.
     """
 
     url: str
     name: str
     role: str
     membership: str
-    term: int = 0
-    commit_index: int = 0
-    applied_index: int = 0
-    snapshot_index: int = 0
-    snapshot_size: int = 0
-    log_entries: int = 0
+    term: int | None = None
+    commit_index: int | None = None
+    applied_index: int | None = None
+    snapshot_index: int | None = None
+    snapshot_size: int | None = None
+    log_entries: int | None = None
     lag: int | None = None
     snapshot_progress: float | None = None
     seconds_since_reply: float | None = None
@@ -70,52 +74,82 @@ def make_members(
     reports: the last report of each member by name, with the time when it arrived.
     errors: why members have not replied to the last request, by name.
     """
-    own, leader = name_of(status.url), name_of(status.leader)
-    fields: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
-        name: (report.status, report.metrics) for name, (_, report) in reports.items()
-    }
-    fields[own] = to_builtins((status, metrics), enc_hook=str)
-    _, of_leader = fields.get(leader, ({}, {}))
-    peers = {name_of(URL(peer['url'])): peer for peer in of_leader.get('peers', ())}
+    own_name = name_of(status.url)
+    _, own_report = reports.get(own_name, (now, MemberReport()))
+    own_report = replace(
+        own_report,
+        status=to_builtins(status, enc_hook=str),
+        metrics=to_builtins(metrics, enc_hook=str),
+    )
+    reports = {**reports, own_name: (now, own_report)}  # this node's figures are always current
+
+    leader = name_of(status.leader)
+    _, leader_report = reports.get(leader, (now, MemberReport()))
+    peers = {name_of(URL(peer['url'])): peer for peer in leader_report.metrics.get('peers', ())}
+
+    urls = status.voters + status.learners + status.replicas
     members = {}
-    for url in (*status.voters, *status.learners, *status.replicas) or (status.url,):
+    for url in urls or [status.url]:
         name = name_of(url)
         heard_at, report = reports.get(name, (None, MemberReport()))
-        its_status, its_metrics = fields.get(name, ({}, {}))
-        is_silent = name != own and (heard_at is None or now - heard_at > SILENCE)
-        error = errors.get(name, '') if is_silent else ''
-        role = 'unknown' if is_silent else its_status.get('role', 'unknown')
-        peer = peers.get(name, {})
-        member = members[name] = Member(str(url), name, 'unknown', _membership(url, status))
-        for field in ('term', 'commit_index', 'applied_index', 'snapshot_index'):
-            setattr(member, field, its_status.get(field, 0))
-        for field in ('log_entries', 'snapshot_size'):
-            setattr(member, field, its_metrics.get(field, 0))
-        for field in ('version', 'memory', 'disk_used', 'disk_free', 'verification'):
-            setattr(member, field, getattr(report, field))
-        if error:
+        member = _member_from_report(url, _membership(url, status), report)
+        if heard_at is not None:
+            member.seconds_since_reply = round(now - heard_at, 1)
+
+        is_overdue = heard_at is None or now - heard_at > SILENCE
+        if is_overdue and errors.get(name):
             member.role = 'silent'
+            member.error = errors[name]
         elif name == leader:
             member.role = 'leader'
-        elif role != 'leader':  # a claim to lead is outdated, so the role stays 'unknown'
-            member.role = role
-        member.lag = 0 if name == leader else _lag(peer, its_status, status)
-        member.snapshot_progress = (peer or its_status).get('snapshot_progress')
-        member.error = error or its_status.get('failure') or ''
-        member.snapshot_failure = its_status.get('snapshot_failure') or ''
-        if name == own:
-            member.seconds_since_reply = 0.0
-        elif heard_at is not None:
-            member.seconds_since_reply = round(now - heard_at, 1)
+        elif is_overdue or member.role == 'leader':  # the role that it has reported is outdated
+            member.role = 'unknown'
+
+        if name == leader:
+            member.lag = 0
+        elif name in peers:
+            member.lag = _lag(peers[name], report, status)
+            member.snapshot_progress = peers[name].get('snapshot_progress')
+        members[name] = member
     return members
 
 
-def _lag(peer: Mapping[str, Any], its_status: Mapping[str, Any], status: NodeStatus) -> int | None:
+def _member_from_report(url: URL, membership: str, report: MemberReport) -> Member:
+    """Return a member as it describes itself. The report is empty if it has sent none."""
+    return Member(
+        url=str(url),
+        name=name_of(url),
+        role=report.status.get('role', 'unknown'),
+        membership=membership,
+        term=report.status.get('term'),
+        commit_index=report.status.get('commit_index'),
+        applied_index=report.status.get('applied_index'),
+        snapshot_index=report.status.get('snapshot_index'),
+        snapshot_size=report.metrics.get('snapshot_size'),
+        log_entries=report.metrics.get('log_entries'),
+        snapshot_progress=report.status.get('snapshot_progress'),
+        version=report.version,
+        memory=report.memory,
+        disk_used=report.disk_used,
+        disk_free=report.disk_free,
+        error=report.status.get('failure') or '',
+        snapshot_failure=report.status.get('snapshot_failure') or '',
+        verification=report.verification,
+    )
+
+
+def _lag(peer: Mapping[str, Any], report: MemberReport, status: NodeStatus) -> int | None:
     """Return how many entries a member lacks. `peer` is its progress, as the leader knows it."""
-    lag: int | None = peer.get('lag')
-    if peer.get('match_index') == 0:  # a new leader does not know yet what the member has
-        lag = max(0, status.last_index - its_status.get('last_index', 0))
-    return lag
+    if peer.get('match_index') != 0:
+        return peer.get('lag')
+    # A new leader does not know yet what the member has.
+    last_index: int | None = report.status.get('last_index')
+    return None if last_index is None else max(0, status.last_index - last_index)
+
+
+def _is_below(index: int | None, other: int | None) -> bool:
+    """Return whether both indexes are known, and the first is the lower one."""
+    return index is not None and other is not None and index < other
 
 
 def _membership(url: URL, status: NodeStatus) -> str:
@@ -156,7 +190,7 @@ def find_problems(
             continue  # they come and go, and nothing waits for them
         if member.role == 'silent':
             problems.append(f'{member.name} does not reply.')
-        elif member.applied_index < member.snapshot_index:
+        elif _is_below(member.applied_index, member.snapshot_index):
             problems.append(f'{member.name} is restoring its state from a snapshot.')
         elif member.membership == 'voter' and (member.lag or 0) > MAX_LAG:
             problems.append(f'{member.name} is more than {MAX_LAG} entries behind the leader.')
@@ -187,7 +221,7 @@ def describe_changes(
             yield f'{name} replies again.'
         if old.snapshot_progress is None and member.snapshot_progress is not None:
             yield f'{name} receives a snapshot.'
-        if old.version and member.snapshot_index > old.snapshot_index:  # no version: no report yet
+        if _is_below(old.snapshot_index, member.snapshot_index):
             yield f'{name} has a new snapshot, up to entry {member.snapshot_index}.'
 
 
@@ -212,6 +246,9 @@ def _membership_changes(old: NodeStatus, new: NodeStatus) -> Iterator[str]:
 
 INTERVAL = 1.0
 """Seconds between two collections of reports."""
+
+FIRST_WAIT = 0.5
+"""Seconds that a page waits for the first reports. A silent member makes them take longer."""
 
 IDLE_TIME = 10.0
 """Seconds without an open page after which no reports are collected any more."""
@@ -254,7 +291,7 @@ class ClusterView:
         # For each member's name, its last successful report and the time at which that arrived.
         self._reports: dict[str, tuple[float, MemberReport]] = {}
         self._errors: dict[str, str] = {}  # why members did not report in the last collection
-        self._has_collected = False  # whether `_task` has completed its first collection
+        self._collected = asyncio.Event()  # set when `_task` has completed its first collection
         self._events: deque[Event] = deque(maxlen=EVENTS_KEPT)
         self._points: deque[Point] = deque(maxlen=POINTS_KEPT)
         # The status and the members at the last update. Events are derived from their changes.
@@ -268,11 +305,21 @@ class ClusterView:
             self._task.cancel()
             await gather(self._task, return_exceptions=True)
 
-    def read(self) -> dict[str, Any]:
-        """Return what the page shows, as JSON types. Collect reports for the next calls."""
+    async def wait_for_reports(self) -> None:
+        """Give the members a moment to report, if the page has just been opened."""
+        self._keep_collecting()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FIRST_WAIT):
+                await self._collected.wait()
+
+    def _keep_collecting(self) -> None:
         self._read_at = get_running_loop().time()
         if self._task is None:
             self._task = create_task(self._collect_regularly())
+
+    def read(self) -> dict[str, Any]:
+        """Return what the page shows, as JSON types. Collect reports for the next calls."""
+        self._keep_collecting()
         status = self._node.status
         members, problems = self._update(status)
         return {
@@ -300,9 +347,9 @@ class ClusterView:
         reported = self._node.problems()
         for name, (_, report) in self._reports.items():
             if name != name_of(status.url) and name in members and members[name].role != 'silent':
-                reported += report.problems if self._has_collected else ()
+                reported += report.problems if self._collected.is_set() else ()
         problems = find_problems(status, members, reported)
-        if not self._has_collected:
+        if not self._collected.is_set():
             return members, problems
         for text in describe_changes(*self._last, status, members):
             self._add_event(text)
@@ -326,11 +373,13 @@ class ClusterView:
                     self._record(await self._node.operations.report_members())
                 except ConsensualError as error:  # the node was stopped: the page says so
                     self._node.logger.debug('no reports of the members: %s', error)
-                self._has_collected = True
+                self._collected.set()
                 self._update(self._node.status)
                 await sleep(started_at + INTERVAL - loop.time())
         finally:
-            self._task, self._errors, self._has_collected = None, {}, False
+            self._task = None
+            self._errors = {}
+            self._collected = asyncio.Event()  # the next task may run on another event loop
 
     def _record(self, reports: Mapping[URL, MemberReport]) -> None:
         """Keep the reports, and add a point for what has happened since the last collection."""

@@ -93,6 +93,24 @@ async def test_page_of_a_follower_shows_the_new_leader(browser: Chrome, tmp_path
         await asyncio.to_thread(browser.get, 'about:blank')
 
 
+async def test_page_shows_no_figures_of_a_member_that_has_not_reported(
+    browser: Chrome, tmp_path: Path
+) -> None:
+    async with local_cluster(3, tmp_path) as cluster:
+        leader = await cluster.leader()
+        dead = next(process for process in cluster.processes if process is not leader)
+        await dead.kill()
+        await open_page(browser, leader.url)
+        await until(lambda: 'does not reply' in text(browser, '#problems'))
+        lines = text(browser, f'[data-node="{dead.url.authority}"] dl').splitlines()
+        facts = dict(zip(lines[::2], lines[1::2], strict=True))
+        del facts['behind the leader']  # the leader knows that
+        assert {*facts.values()} == {'\N{EN DASH}'}
+        assert 'term' not in text(browser, '.node.down')
+        assert browser.get_log('browser') == []
+        await asyncio.to_thread(browser.get, 'about:blank')
+
+
 async def test_page_asks_for_the_token_and_shows_scripts_as_text(
     browser: Chrome, tmp_path: Path
 ) -> None:

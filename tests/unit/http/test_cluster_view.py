@@ -55,6 +55,25 @@ async def test_state_shows_every_member() -> None:
         assert {member['lag'] for member in state['members']} == {0}
 
 
+async def test_first_picture_has_the_reports_of_healthy_members() -> None:
+    async with Cluster('abc') as cluster:
+        await cluster['a'].execute('look')
+        page = Page(cluster['b'])
+        for _ in range(2):
+            await page.wait_for_reports()
+            assert page.roles() == {'a': 'leader', 'b': 'follower', 'c': 'follower'}
+            await asyncio.sleep(IDLE_TIME + 2 * INTERVAL)  # the page is closed meanwhile
+
+
+async def test_member_that_has_not_reported_has_no_figures() -> None:
+    async with Cluster('abc') as cluster:
+        cluster.network.cut_off('c')
+        page = Page(cluster['b'])
+        (member,) = (each for each in page.read()['members'] if each['name'] == 'c')
+        await page.close()
+    assert [name for name, value in member.items() if isinstance(value, int | float)] == []
+
+
 async def test_new_leader_and_silent_member_are_shown_and_recorded() -> None:
     async with viewed() as (cluster, page):
         await cluster['a'].stop()

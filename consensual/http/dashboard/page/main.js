@@ -14,11 +14,7 @@ const byId = (id) => document.getElementById(id);
 const members = new Members(byId('members'));
 const keys = new Keys();
 const parts = new Parts(byId('parts'));
-const ring = new Ring(
-  byId('ring'),
-  (node) => `${node.url}: ${node.error || `${node.role}, term ${node.term}`}`,
-  (node) => members.show(node.name),
-);
+const ring = new Ring(byId('ring'), tooltipOf, (node) => members.show(node.name));
 let timer = null;
 let eventsShown = '';
 let applicationShown = '';
@@ -74,6 +70,11 @@ function draw(state) {
   drawApplication(state.application);
   parts.draw(state.metrics, state.tables);
   keys.draw(state.has_keys);
+}
+
+function tooltipOf({ url, error, role, term }) {
+  if (error) return `${url}: ${error}`;
+  return term === null ? `${url}: no report yet` : `${url}: ${role}, term ${term}`;
 }
 
 // Returns how far a member is from the state of the leader.

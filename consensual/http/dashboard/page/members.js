@@ -91,7 +91,7 @@ export function drawReplicas(table, replicas) {
     rows: replicas.map((node) => [
       node.name,
       node.version || '–',
-      node.lag === null ? '–' : number(node.lag),
+      number(node.lag),
       size(node.memory),
       node.snapshot_progress === null || node.error ? node.error || node.role : `snapshot: ${percent(node.snapshot_progress)}`,
     ]),
@@ -105,8 +105,8 @@ function factsOf(node) {
     ['version', node.version || '–'],
     ['commit index', number(node.commit_index)],
     ['applied index', number(node.applied_index)],
-    ['behind the leader', node.lag === null ? '–' : number(node.lag)],
-    ['snapshot', snapshot],
+    ['behind the leader', number(node.lag)],
+    ['snapshot', node.snapshot_index === null ? '–' : snapshot],
     ['memory', size(node.memory)],
     ['disk', node.disk_used === null ? '–' : `${size(node.disk_used)}, ${size(node.disk_free)} free`],
     ['last contact', ago(node.seconds_since_reply)],
@@ -158,7 +158,7 @@ function quote(text) {
 // Returns a share between 0 and 1 as text.
 export const percent = (share) => `${Math.floor(share * 100)} %`;
 
-const number = (value) => value.toLocaleString('en');
+const number = (value) => (value === null ? '–' : value.toLocaleString('en'));
 
 function size(bytes) {
   if (bytes === null) return '–';
@@ -168,7 +168,7 @@ function size(bytes) {
 }
 
 function ago(seconds) {
-  if (seconds === null) return 'never';
+  if (seconds === null) return '–';
   if (seconds < 3) return 'now';
   return seconds < 120 ? `${Math.round(seconds)} s ago` : `${Math.round(seconds / 60)} min ago`;
 }

@@ -166,7 +166,7 @@ class Disc {
     this.label.classList.toggle('long', label.length > 6);
     setText(this.label, label.length > 11 ? `${label.slice(0, 10)}…` : label);
     setText(this.role, name);
-    setText(this.term, `term ${node.term}`);
+    setText(this.term, node.term === null ? '' : `term ${node.term}`);
     setText(this.note, node.note ?? '');
   }
 }
