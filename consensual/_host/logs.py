@@ -93,6 +93,15 @@ def escape(text: str) -> str:
     return ''.join(c if c.isprintable() else c.encode('unicode_escape').decode() for c in text)
 
 
+def describe_size(size: int) -> str:
+    """Return a number of bytes for people, such as '5,000 bytes' or '8.4 GB'."""
+    if size >= 10**9:
+        return f'{size / 10**9:,.1f} GB'
+    if size >= 10**6:
+        return f'{size / 10**6:.1f} MB'
+    return f'{size:,} bytes'
+
+
 def describe_error(error: BaseException, show: Callable[[BaseException], str] = repr) -> str:
     """Return the text of an exception, encodable as UTF-8 so that it can be stored and sent.
 

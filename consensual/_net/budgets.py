@@ -11,6 +11,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Self
 
+from consensual._host.logs import describe_size
 from consensual._net.refusals import Refusals
 from consensual.raft.errors import Overloaded
 
@@ -142,8 +143,9 @@ class Budgets:
         """Count a request for which a budget has no room, and return its error."""
         self._refusals.add('requests')
         return Overloaded(
-            f'nothing was done, because other requests use the {budget.limit} bytes of memory that '
-            'this node has for them: retry later, and send fewer large requests at a time'
+            f'nothing was done, because other requests use the {describe_size(budget.limit)} of '
+            'memory that this node has for them: retry later, and send fewer large requests at a '
+            'time'
         )
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from math import inf
 
+from consensual._host.logs import describe_size
 from consensual._host.memory_plan import MemoryPlan
 from consensual.machines.kv.quota import SET_QUOTA
 from consensual.objects.quota import ADVICE, PROTOCOL, ObjectQuota
@@ -59,7 +60,7 @@ class ObjectAdapter:
         """Write the quota to the log, if that has another."""
         if limit != self._quota.limit:
             await self._node.operations.administer(SET_QUOTA, limit)
-            size = 'off' if limit is None else f'{limit} bytes'
+            size = 'off' if limit is None else describe_size(limit)
             self._node.logger.info('the quota is %s now', size)
 
     def check(self) -> Iterator[Problem | Gauge]:
@@ -71,7 +72,7 @@ class ObjectAdapter:
         if limit is None:
             return
         yield Gauge('quota_bytes', limit)
-        name = f'quota of {limit:,} bytes'
+        name = f'quota of {describe_size(limit)}'
         if not self.is_automatic and self.setting != limit:
             text = f'The setting of {self._node.status.id} differs from the {name}.'
             yield Problem('quota', text, "The leader's setting counts: give all nodes the same.")

@@ -5,6 +5,7 @@ The leader writes quota and history to the log; see `machines.kv.quota` and `mac
 
 from collections.abc import Iterator
 
+from consensual._host.logs import describe_size
 from consensual._host.memory_plan import MemoryPlan
 from consensual.machines.kv.history import SET_RETENTION, Retention
 from consensual.machines.kv.machine import KeyValueStore
@@ -42,9 +43,12 @@ def check_quota(
             'quota', text, "The leader's setting counts: give all nodes the same --history."
         )
     advice = 'Delete keys. Or give all nodes more memory, and raise --quota if you have set it.'
-    name = f'its quota of {quota["limit"]:,} bytes'
+    name = f'its quota of {describe_size(quota["limit"])}'
     if setting not in (None, quota['limit']):
-        text = f'{node.status.id} is configured for {setting:,} bytes, but the store has {name}.'
+        text = (  # exact figures, as rounded ones could be equal
+            f'{node.status.id} is configured for {setting:,} bytes, but the store has its quota '
+            f'of {quota["limit"]:,} bytes.'
+        )
         yield Problem(
             'quota', text, "The leader's setting counts: give all nodes the same --quota."
         )
@@ -97,7 +101,9 @@ class StoreAdapter:
         present = self.requested if self.is_automatic else self._read('limit')
         if limit is not None and limit != present:
             await administer(SET_QUOTA, {'limit': limit, 'is_automatic': self.is_automatic})
-            self._node.logger.info('the quota is %d bytes now', self._read('limit'))
+            self._node.logger.info(
+                'the quota is %s now', describe_size(self._read('limit') or limit)
+            )
 
     def check(self) -> Iterator[Problem | Gauge]:
         """Yield the size of the store and its problems."""
