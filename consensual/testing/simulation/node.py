@@ -4,7 +4,7 @@ The name and the disk outlive a crash. Each start is a new run of the node, call
 `Node` in a new process.
 """
 
-from collections.abc import Callable, Collection, Coroutine, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -16,7 +16,7 @@ from consensual.raft import Node, NodeStatus
 from consensual.raft import parameters as codec
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.duties import Duties
-from consensual.raft.errors import ProgramOutdated
+from consensual.raft.errors import ConsensualError, ProgramOutdated
 from consensual.raft.sansio import Recorder, State
 from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.simulation.call import Call
@@ -43,12 +43,16 @@ else:
     Made = TypeVar('Made')
 Result = TypeVar('Result')
 
+Nodes = str | URL | Iterable[str | URL]
+"""The name or URL of a simulated node, or several of them."""
+
 
 class SimulatedNode(Generic[Made]):
     """Node of a simulation, with the methods of `Node` and methods that inject faults.
 
     Methods that are coroutines of `Node` return a `Call` here, which makes progress while virtual
-    time passes. See `spawn` for how to use other methods of `Node`.
+    time passes. See `spawn` for how to use other methods of `Node`. Where `Node` takes URLs, names
+    work too: `attach_nodes([b.url, c.url])` is the same as `attach_nodes('b', 'c')`.
 
     name: the node's name, which is also its id and the host of its URL.
     peers: the names of its peers; see `Simulation.start_peers`. A change takes effect at `restart`.
@@ -172,6 +176,26 @@ class SimulatedNode(Generic[Made]):
         recorded = (action, parameters) if request is None else request
         return self.life.call_command(action, self._prepared(action, execute), recorded, client)
 
+    def enqueue(
+        self, action: str, parameters: Any = None, *, timeout: float = 5.0
+    ) -> Call[str | None]:
+        """Apply a command; the call returns None or error text. See `Node.enqueue`.
+
+        The history has the command's result or error, as for `execute`.
+        """
+        execution = self.execute(action, parameters, timeout=timeout)
+
+        async def as_text() -> str | None:
+            try:
+                await execution
+            except ConsensualError as error:
+                return str(error) or type(error).__name__
+            return None
+
+        call = self.life.spawn(f'enqueue {action}', as_text())
+        call.on_end(lambda _: execution.cancel())  # it still runs if this call was cancelled
+        return call
+
     def execute_when(
         self, action: str, parameters: Any = None, *, timeout: float | None = None
     ) -> Call[Any]:
@@ -224,30 +248,34 @@ class SimulatedNode(Generic[Made]):
         return self.life.call_node('solo', self.node.solo())
 
     def attach_nodes(
-        self, *names: str, timeout: float = 30.0, voter: bool = True
+        self, *nodes: Nodes, timeout: float = 30.0, voter: bool = True
     ) -> Call[str | None]:
         """Add nodes to this node's cluster; see `Node.attach_nodes`."""
+        names = _names_of(nodes)
         coroutine = self.node.attach_nodes(list(map(url_of, names)), timeout=timeout, voter=voter)
         call = self.life.call_node(f'attach {names}', coroutine)
         call.on_end(self._change_check(names, ()) if voter else self._change_check((), names))
         return call
 
-    def detach_nodes(self, *names: str, timeout: float = 30.0) -> Call[str | None]:
+    def detach_nodes(self, *nodes: Nodes, timeout: float = 30.0) -> Call[str | None]:
         """Remove nodes from this node's cluster; see `Node.detach_nodes`."""
+        names = _names_of(nodes)
         coroutine = self.node.detach_nodes(list(map(url_of, names)), timeout=timeout)
         call = self.life.call_node(f'detach {names}', coroutine)
         call.on_end(self._change_check((), names))
         return call
 
-    def promote(self, *names: str, timeout: float = 30.0) -> Call[None]:
+    def promote(self, *nodes: Nodes, timeout: float = 30.0) -> Call[None]:
         """Make replicas voters; see `Operations.promote`."""
+        names = _names_of(nodes)
         coroutine = self.node.operations.promote(list(map(url_of, names)), timeout=timeout)
         call = self.life.call_node(f'promote {names}', coroutine)
         call.on_end(self._change_check(names, ()))
         return call
 
-    def demote(self, *names: str, timeout: float = 30.0) -> Call[None]:
+    def demote(self, *nodes: Nodes, timeout: float = 30.0) -> Call[None]:
         """Make voters replicas; see `Operations.demote`."""
+        names = _names_of(nodes)
         coroutine = self.node.operations.demote(list(map(url_of, names)), timeout=timeout)
         call = self.life.call_node(f'demote {names}', coroutine)
         call.on_end(self._change_check((), names))
@@ -288,8 +316,10 @@ class SimulatedNode(Generic[Made]):
         """Take a snapshot of the state machine, and compact the log; see `Node.take_snapshot`."""
         return self.life.call_node('take a snapshot', self.node.take_snapshot())
 
-    def transfer_leadership(self, name: str | None = None) -> Call[str | None]:
+    def transfer_leadership(self, name: str | URL | None = None) -> Call[str | None]:
         """Make another node the leader; see `Node.transfer_leadership`."""
+        if name is not None:
+            name = _name_of(name)
         coroutine = self.node.transfer_leadership(None if name is None else url_of(name))
         return self.life.call_node(f'transfer to {name}', coroutine)
 
@@ -494,6 +524,25 @@ class SimulatedNode(Generic[Made]):
             return traced
         recorder: Recorder = checker if traced is None else RecorderPair(traced, checker)
         return WholeSnapshots(recorder) if world.streams_snapshots else recorder
+
+
+def _names_of(arguments: Iterable[Nodes]) -> tuple[str, ...]:
+    names: list[str] = []
+    for nodes in arguments:
+        if isinstance(nodes, str | URL):
+            names.append(_name_of(nodes))
+        else:
+            names.extend(map(_name_of, nodes))
+    return tuple(names)
+
+
+def _name_of(node: str | URL) -> str:
+    if isinstance(node, str) and '://' not in node:
+        return node
+    url = URL(node)
+    if url.scheme != url_of(url.authority).scheme:
+        raise ValueError(f'{url} is not the URL of a simulated node: pass its `url` or its `name`')
+    return url.authority
 
 
 def _make_duties(node: Node, machine: object, quota: float | None) -> Duties | None:
