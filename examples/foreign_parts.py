@@ -1,35 +1,17 @@
-"""Three parts with the objects of other libraries: Pydantic, numpy and SQLite."""
+"""Two parts with objects that consensual cannot store by itself: of numpy and of SQLite."""
 
 import sqlite3
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import numpy as np
 from numpy.typing import NDArray
-from pydantic import BaseModel
 
-from consensual import Conversion, command, query, register_type
+from consensual import Conversion, command, register_type
 
 Vector = NDArray[np.float64]
 Cell = int | float | str | bytes | None
 
 register_type(np.ndarray, Conversion(list[float], dump=np.ndarray.tolist, load=np.array))
-
-
-class User(BaseModel):
-    name: str
-
-
-@dataclass
-class Users:
-    by_name: dict[str, User] = field(default_factory=dict[str, User])
-
-    @command
-    def put(self, user: User) -> None:
-        self.by_name[user.name] = user
-
-    @query
-    def get(self, name: str) -> User:
-        return self.by_name[name]
 
 
 @dataclass
@@ -50,9 +32,18 @@ class Database:  # a connection is not a value, so this part writes its own snap
     def execute(self, sql: str, cells: list[Cell]) -> list[tuple[Cell, ...]]:
         return self.db.execute(sql, cells).fetchall()
 
-    def snapshot(self) -> list[str]:
-        return list(self.db.iterdump())
+    def snapshot(self) -> str:  # `iterdump` would lose row ids, and break full-text tables
+        pages = bytearray(self.db.serialize())
+        # These fields of the header can differ between equal databases.
+        pages[24:28] = bytes(4)  # the change counter
+        pages[92:100] = bytes(8)  # its copy, and the version of SQLite
+        return pages.hex()
 
-    def restore(self, value: list[str]) -> None:
+    def restore(self, value: str | list[str]) -> None:
         self.db = sqlite3.connect(':memory:', isolation_level=None)
-        self.db.executescript('\n'.join(value))
+        if isinstance(value, str):
+            self.db.deserialize(bytes.fromhex(value))
+        else:  # SQL statements, as `iterdump` returns them
+            self.db.execute('pragma user_version = 0')  # `serialize` needs a first page
+            self.db.executescript('\n'.join(value))
+        self.db.execute('pragma secure_delete = on')  # free pages are the same on all nodes

@@ -1,12 +1,30 @@
-"""Replicates the parts of foreign_parts.py. Each run goes on from the snapshot of the last one."""
+"""Replicates Pydantic models and foreign_parts.py. Each run goes on from the last snapshot."""
 
 import asyncio
 from dataclasses import dataclass, field
 
 import numpy as np
-from foreign_parts import Database, User, Users, Weights
+from foreign_parts import Database, Weights
+from pydantic import BaseModel
 
-from consensual import Cluster
+from consensual import Cluster, command, query
+
+
+class User(BaseModel):
+    name: str
+
+
+@dataclass
+class Users:
+    by_name: dict[str, User] = field(default_factory=dict[str, User])
+
+    @command
+    def put(self, user: User) -> None:
+        self.by_name[user.name] = user
+
+    @query
+    def get(self, name: str) -> User:
+        return self.by_name[name]
 
 
 @dataclass
