@@ -1,0 +1,34 @@
+"""A FastAPI application. Each worker is a replica, and reads from its own memory."""
+
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from fastapi import FastAPI
+from orders import Orders
+
+from consensual import Cluster
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    with socket.create_server(('127.0.0.1', 0)) as server:
+        url = f'http://127.0.0.1:{server.getsockname()[1]}'  # a free port
+    peers = os.environ['NODES'].split()
+    async with Cluster(url, peers=peers, state=Orders(), data=None, voter=False) as cluster:
+        app.state.orders = cluster.state
+        yield
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.post('/add')
+async def add() -> int:
+    return await app.state.orders.add()
+
+
+@app.get('/count')
+async def count() -> int:
+    return app.state.orders.total  # sends no message
