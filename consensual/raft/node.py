@@ -23,7 +23,8 @@ from consensual._host.resources import measure_memory_use
 from consensual.raft import parameters as codec
 from consensual.raft.built_in import DESCRIBE_HANDLERS
 from consensual.raft.calls.bulk import AnyCommand, BulkCall, Commands, R
-from consensual.raft.calls.lease_holder import LeaseHolder, is_temporary
+from consensual.raft.calls.lease_holder import LeaseHolder
+from consensual.raft.calls.retries import is_temporary
 from consensual.raft.calls.waiting import CONDITIONAL, Conditions, QueryResults
 from consensual.raft.core.backpressure import LARGE_LOG
 from consensual.raft.core.events import ConnectionLost
