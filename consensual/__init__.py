@@ -27,6 +27,7 @@ from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
     # Not in `__all__`, because `import *` must work without aiohttp.
+    from consensual._handles.workers import end_lease_after, track_calls
     from consensual.http import BlockingClient as BlockingClient
     from consensual.http import Client as Client
     from consensual.http.client import ClientClosed as ClientClosed
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
         within_quota,
     )
     from consensual.objects.decorators import with_strict_result
+    from consensual.objects.quota import SharedQuota, quota_of
     from consensual.raft import (
         BlockingBulkCall,
         BulkCall,
@@ -146,6 +148,10 @@ __all__ = [
     'with_strict_result',
     'is_temporary',
     'retry_temporary',
+    'SharedQuota',
+    'quota_of',
+    'end_lease_after',
+    'track_calls',
     # Errors.
     'AlreadyMember',
     'AttachFailed',
@@ -236,5 +242,9 @@ if not TYPE_CHECKING:
             'with_strict_result': 'consensual.objects.decorators',
             'is_temporary': 'consensual.raft.calls.retries',
             'retry_temporary': 'consensual.raft.calls.retries',
+            'SharedQuota': 'consensual.objects.quota',
+            'quota_of': 'consensual.objects.quota',
+            'end_lease_after': 'consensual._handles.workers',
+            'track_calls': 'consensual._handles.workers',
         },
     )

@@ -141,6 +141,7 @@ class MethodCaller:
                     ),
                     backend,
                     timeout,
+                    action,
                 )
             elif method.is_command:
                 result = await backend.execute(action, packed, timeout=seconds)

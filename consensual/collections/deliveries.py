@@ -130,14 +130,11 @@ def release(queue: 'Queue[T]', lease: Lease, outcome: Outcome) -> None:
 
 def settle(queue: 'Queue[T]', lease: Lease, number: int, outcome: Outcome) -> None:
     """End a delivery with the outcome that its worker has reported."""
-    ledger = queue.consensual_ledger
-    del queue.taken[lease][number]
-    if ledger.suspects and lease in ledger.holders:
-        _clear_suspect(queue, ledger.holders[lease], number)
+    _take_from(queue, lease, number)
     match outcome.kind:
         case 'done':
             lifecycle.remove(queue, number, 'done', outcome.result)
-            ledger.finished += 1
+            queue.consensual_ledger.finished += 1
         case 'failed' | 'hopeless':
             lifecycle.fail(queue, number, outcome)
         case 'returned':
@@ -146,6 +143,21 @@ def settle(queue: 'Queue[T]', lease: Lease, number: int, outcome: Outcome) -> No
         case 'unreadable':
             queue.jobs[number].attempts -= 1
             lifecycle.put_aside(queue, number)
+
+
+def postpone(queue: 'Queue[T]', lease: Lease, failure: Outcome) -> None:
+    """Like `release`, for an attempt that the quota has ended."""
+    queue.consensual_ledger.released[lease] = None
+    for number in [*queue.taken.get(lease, ())]:
+        _take_from(queue, lease, number)
+        lifecycle.postpone(queue, number, failure)
+
+
+def _take_from(queue: 'Queue[T]', lease: Lease, number: int) -> None:
+    ledger = queue.consensual_ledger
+    del queue.taken[lease][number]
+    if ledger.suspects and lease in ledger.holders:
+        _clear_suspect(queue, ledger.holders[lease], number)
 
 
 def finish(queue: 'Queue[T]', lease: Lease, number: int) -> None:
@@ -185,6 +197,16 @@ def _is_suspect(queue: 'Queue[T]', number: int, retry: Retry) -> bool:
     losses = lifecycle.read_notes(queue, number).losses
     is_last = queue.jobs[number].attempts + 1 >= lifecycle.find_attempt_limit(queue, retry)
     return losses >= (1 if is_last else 2)
+
+
+def acquit(queue: 'Queue[T]', number: int) -> None:
+    """Forget one lost lease of a job, because its worker has survived."""
+    ledger = queue.consensual_ledger
+    notes = lifecycle.read_notes(queue, number)
+    notes.losses = max(0, notes.losses - 1)
+    if number in ledger.next_suspects:
+        del ledger.next_suspects[number]
+        lifecycle.skip_delay(queue, number)
 
 
 def _defer_suspect(queue: 'Queue[T]', number: int) -> None:

@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator
 from heapq import nsmallest
+from itertools import filterfalse
 from typing import TYPE_CHECKING, TypeVar
 
-from consensual import Metric, Table
+from consensual import Metric, Problem, Table
 from consensual.collections import results
 from consensual.collections.jobs import FailedJob, JobStatus, QueueSizes
 from consensual.collections.lifecycle import read_notes
@@ -13,6 +14,9 @@ if TYPE_CHECKING:
     from consensual.collections.queue import Queue
 
 T = TypeVar('T')
+
+ENDS_SIZE = 1 << 20
+"""Bytes after which `find_ends` adds no further status."""
 
 
 def find_status(queue: 'Queue[T]', number: int) -> JobStatus:
@@ -28,6 +32,29 @@ def find_status(queue: 'Queue[T]', number: int) -> JobStatus:
         return JobStatus('delayed', job.attempts, error)
     is_taken = job.attempts > 0 and any(number in held for held in queue.taken.values())
     return JobStatus('taken' if is_taken else 'ready', job.attempts, error)
+
+
+def find_ends(queue: 'Queue[T]', numbers: list[int]) -> tuple[dict[int, JobStatus], bool]:
+    """Return the status of those jobs that have ended, and whether there are more."""
+    ends: dict[int, JobStatus] = {}
+    size = 0
+    for number in filterfalse(queue.jobs.__contains__, numbers):
+        if size >= ENDS_SIZE:
+            return ends, True
+        status = ends[number] = find_status(queue, number)
+        kept = results.find(queue, number)
+        size += kept.size if kept is not None and kept.size else len(repr(status))
+    return ends, False
+
+
+def describe_progress(queue: 'Queue[T]') -> str:
+    """Return a text that changes when a job ends, and not when one is put or taken."""
+    ended = queue.last_id - len(queue.jobs)
+    # `retry_failed` lowers that number, which could hide the end of another job.
+    last_failed = next(reversed(queue.failed), 0)
+    failed_at = read_notes(queue, last_failed).failed_at
+    finished = queue.consensual_ledger.finished
+    return f'{ended} {finished} {len(queue.failed)} {last_failed} {failed_at}'
 
 
 def find_failed(queue: 'Queue[T]', after: int, limit: int) -> list[int]:
@@ -50,7 +77,7 @@ def count_jobs(queue: 'Queue[T]') -> QueueSizes:
     return QueueSizes(ready, delayed, taken, len(queue.failed))
 
 
-def measure(queue: 'Queue[T]', now: float) -> Iterator[Metric | Table]:
+def measure(queue: 'Queue[T]', now: float) -> Iterator[Metric | Table | Problem]:
     """Yield what Prometheus and the dashboard show."""
     ledger = queue.consensual_ledger
     sizes = count_jobs(queue)
@@ -62,6 +89,7 @@ def measure(queue: 'Queue[T]', now: float) -> Iterator[Metric | Table]:
     yield Metric('queue_retried_total', ledger.retried, text, plot='Rate')
     text = 'For how long the oldest ready job has been ready.'
     yield Metric('queue_oldest_ready_seconds', ledger.find_age(sizes.ready, now), text)
+    yield from results.measure(queue, now)
     yield Table('Failed jobs', ('id', 'attempts', 'failed', 'error'), _list_failures(queue, now))
 
 

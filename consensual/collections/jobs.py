@@ -1,6 +1,8 @@
 """The records of a `Queue`: what it stores, what its callers get, and what its workers report."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, Generic, Literal, TypeVar
 
 from consensual import Lease
@@ -158,7 +160,7 @@ class Notes:
     key, keep: see `Queue.put`.
     error, failed_at, retry: of the last attempt that has failed.
     losses: the attempts whose lease ended without an outcome.
-    refusals: how often it was put aside, because it was not for the worker that would get it.
+    refusals: how often it was delayed uncounted: for another worker, or for room in the quota.
     """
 
     key: str | None = None
@@ -193,12 +195,67 @@ class Kept:
 
 
 @dataclass
+class Results:
+    """The kept results of a queue. The heaps can have entries of results that are gone."""
+
+    kept: dict[int, Kept] = field(default_factory=dict)
+    by_age: list[tuple[int, int]] = field(default_factory=list)  # a heap of (`Context.token`, id)
+    by_expiry: list[tuple[float, int]] = field(default_factory=list)  # a heap of (until, id)
+    timer_at: float | None = None  # when their timer is due; None without one
+    dropped: int = 0  # how many have given way before their time
+    dropped_at: float = 0.0  # when the last one did
+
+
+@dataclass(slots=True)
+class Tally:
+    """What the library has counted of the jobs in a dict. An application may change that, too.
+
+    size: their bytes.
+    unsized: those without a size, such as jobs that the application has made itself.
+    """
+
+    count: int = 0
+    size: int = 0
+    unsized: int = 0
+
+    @classmethod
+    def of(cls, jobs: Mapping[int, Job[T]]) -> 'Tally':
+        """Count jobs by their stored sizes."""
+        sizes = [*map(attrgetter('size'), jobs.values())]
+        return cls(len(sizes), sum(sizes), sizes.count(0))
+
+    def add(self, job: Job[T]) -> None:
+        """Count a job."""
+        self.count += 1
+        self.size += job.size
+        self.unsized += job.size == 0
+
+    def remove(self, job: Job[T]) -> None:
+        """Stop counting a job."""
+        self.count -= 1
+        self.size -= job.size
+        self.unsized -= job.size == 0
+
+    def find_drift(self, jobs: Mapping[int, Job[T]]) -> int:
+        """Return how many jobs the application has at least removed, added or replaced."""
+        return abs(self.count - len(jobs)) + max(0, -self.unsized)
+
+
+@dataclass(slots=True)
+class Tallies:
+    """The tallies of `Queue.jobs` and `Queue.failed`."""
+
+    jobs: Tally
+    failed: Tally
+
+
+@dataclass
 class Ledger:
     """What a queue records beside its jobs. It stays empty until protocol version 4 is active."""
 
     notes: dict[int, Notes] = field(default_factory=dict)
     keys: dict[str, int] = field(default_factory=dict)  # of the jobs that have not failed
-    kept: dict[int, Kept] = field(default_factory=dict)
+    kept: dict[int, Kept] = field(default_factory=dict)  # of protocol version 4; see `Results`
     holders: dict[Lease, Holder] = field(default_factory=dict)
     released: dict[Lease, None] = field(default_factory=dict)  # they get no further job
     suspects: dict[int, int] = field(default_factory=dict)  # by worker: the one that it runs

@@ -18,10 +18,13 @@ if TYPE_CHECKING:
 
 T = TypeVar('T')
 
-PUT_ASIDE = Retry(delay=1.0, factor=2.0, max_delay=300.0)
-"""How long a job waits if it is not for the worker that would get it.
+# Replicated state depends on these values, so only a new protocol version can change them.
 
-Replicated state depends on it, so only a new protocol version can change it."""
+PUT_ASIDE = Retry(delay=1.0, factor=2.0, max_delay=300.0)
+"""How long a job waits if it is not for the worker that would get it."""
+
+POSTPONE = Retry(delay=1.0, factor=2.0, max_delay=60.0)
+"""How long a job waits after the quota has ended its attempt."""
 
 
 # Into the queue.
@@ -35,7 +38,8 @@ def add(queue: 'Queue[T]', job: Job[T], delay: float, key: str | None, keep: flo
         size += room.TIMER_SIZE
     _offer(queue, number, job, delay)
     queue.last_id = number
-    room.charge(queue, job, size)
+    job.size += size
+    room.count(queue, job)
     if keep:
         open_notes(queue, number).keep = keep
     if key is not None:
@@ -113,6 +117,8 @@ def fail(queue: 'Queue[T]', number: int, outcome: Outcome) -> None:
     was_last_attempt = job.attempts >= find_attempt_limit(queue, outcome.retry)
     if was_last_attempt or outcome.kind == 'hopeless':
         queue.failed[number] = queue.jobs.pop(number)
+        room.uncount(queue, job)
+        room.count(queue, job, is_failed=True)
         _free_key(queue, number)
         return
     delay = _find_retry_delay(queue, number, outcome)
@@ -153,6 +159,19 @@ def put_aside(queue: 'Queue[T]', number: int) -> None:
     offer_again(queue, number, PUT_ASIDE.delay_after(notes.refusals, number))
 
 
+def postpone(queue: 'Queue[T]', number: int, failure: Outcome) -> None:
+    """Delay a job whose attempt the quota has ended, each time for longer. That is not counted."""
+    must_not_repeat = find_attempt_limit(queue, failure.retry) == 1
+    if must_not_repeat:
+        fail(queue, number, failure)
+        return
+    queue.jobs[number].attempts -= 1
+    # The job must not grow, or a postponed backlog would use up the reserve that it waits for.
+    notes = queue.consensual_ledger.notes.setdefault(number, Notes())
+    notes.refusals += 1
+    offer_again(queue, number, max(queue.retry_delay, POSTPONE.delay_after(notes.refusals, number)))
+
+
 def offer_again(queue: 'Queue[T]', number: int, delay: float) -> None:
     """Make a job that was taken ready, or delayed."""
     try:
@@ -167,6 +186,8 @@ def retry_failed(queue: 'Queue[T]', number: int) -> bool:
     if number not in queue.failed or has_key(queue, notes.key):
         return False
     job = queue.failed.pop(number)
+    room.uncount(queue, job, is_failed=True)
+    room.count(queue, job)
     job.attempts = notes.losses = notes.refusals = 0
     notes.retry = None
     if notes.key is not None:
@@ -184,7 +205,7 @@ def remove(
     """Remove one of `Queue.jobs`, and keep its status if `put` has asked for that."""
     ledger = queue.consensual_ledger
     job = queue.jobs.pop(number)
-    queue.consensual_size -= job.size
+    room.uncount(queue, job)
     ledger.uncount_ready(job)
     if number not in ledger.notes:
         return
@@ -228,7 +249,7 @@ def drop_failed(queue: 'Queue[T]', number: int) -> bool:
     job = queue.failed.pop(number, None)
     if job is None:
         return False
-    queue.consensual_size -= job.size
+    room.uncount(queue, job, is_failed=True)
     queue.consensual_ledger.notes.pop(number, None)
     return True
 

@@ -15,7 +15,7 @@ The states of a job, and what moves it::
          +---------- attempts are left (READY without a delay) -+
 
 A job that is done leaves the queue. `cancel` removes one that is ready or delayed, and
-`drop_failed` one that has failed.
+`drop_failed` one that has failed. If the quota ends an attempt, the job is delayed uncounted.
 
 This class has the settings, the stored fields and the calls. The rest is in these modules::
 
@@ -26,7 +26,8 @@ This class has the settings, the stored fields and the calls. The rest is in the
     results      what `put(keep=…)` keeps
     inspection   queries and metrics
     legacy       earlier protocol versions
-    worker       `work` and `take`, which run in the caller's process
+    waiting      `wait`, in the caller's process
+    worker       `work` and `take`, in the caller's process
 
 For example, a handler raises. `worker.attempts` makes an `Outcome` of the exception, and
 `worker.sources` sends it to `consensual_exchange`. On each node, `deliveries.settle` takes the job
@@ -47,16 +48,15 @@ from typing import Generic, Literal, TypeVar
 from consensual import (
     Lease,
     Metric,
+    Problem,
     QuotaUsage,
     Table,
     at_caller,
-    cluster_of,
     command,
     direct,
     metrics,
     on_lease_end,
     query,
-    retry_temporary,
 )
 from consensual.collections import deliveries, inspection, legacy, lifecycle, results, room
 from consensual.collections.deliveries import exchange
@@ -70,9 +70,12 @@ from consensual.collections.jobs import (
     Ledger,
     Outcome,
     QueueSizes,
+    Results,
     Retry,
+    Tallies,
     check_seconds,
 )
+from consensual.collections.waiting import wait_for_end
 from consensual.collections.worker import Options, Worker, take_one
 
 T = TypeVar('T')
@@ -115,6 +118,9 @@ class Queue(Generic[T]):
     last_id: int = 0
     consensual_ledger: Ledger = field(default_factory=Ledger, compare=False, repr=False)
     consensual_size: QuotaUsage = field(default=0, compare=False, repr=False)
+    consensual_results: Results = field(default_factory=Results, compare=False, repr=False)
+    # None until a command of protocol version 5 has counted the jobs.
+    consensual_tallies: Tallies | None = field(default=None, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         _check_limits(self.max_size, self.max_attempts)
@@ -137,7 +143,8 @@ class Queue(Generic[T]):
         delay: seconds before which the job is not delivered. It needs a timer meanwhile.
         key: while a job with this key is ready, delayed or taken, only return the id of that one.
         keep: seconds for which `status` and `wait` know the job after its end, with the result of
-            its handler. That must be JSON within 1 MiB.
+            its handler. That must be JSON within 1 MiB. Results count towards the quota. If one
+            would exceed it by a quarter, the oldest results of all queues are dropped early.
         """
         if (key is not None or keep) and not legacy.has_ledger():  # by `direct`
             raise RuntimeError('key and keep need protocol version 4: run `consensual upgrade`')
@@ -147,6 +154,7 @@ class Queue(Generic[T]):
         if not self._has_room():
             raise OverflowError(f'the queue is full: it has {len(self.jobs)} jobs')
         room.admit(self)
+        results.plan_expiry(self)  # in case that no timer was left for them
         return lifecycle.add(self, Job(item, priority), delay, key, keep)
 
     @command
@@ -170,11 +178,8 @@ class Queue(Generic[T]):
 
         timeout: seconds after which this raises `TimeoutError`; None for no limit.
         """
-        ends = cluster_of(self).watch(self.consensual_end, id)
         async with asyncio.timeout(timeout):
-            while True:
-                if (status := await retry_temporary(ends.__anext__)) is not None:
-                    return status
+            return await wait_for_end(self, id)
 
     # Workers.
 
@@ -198,7 +203,8 @@ class Queue(Generic[T]):
         handler: gets the item; see also `current_delivery`, `FailJob` and `RetryJob`. A plain
             function runs in a thread. An awaitable that it returns is awaited.
         concurrency: the number of jobs that run at a time. No job is taken ahead.
-        retry: when a job is tried again, after an exception or after the death of this process.
+        retry: when a job is tried again, after an exception or after the death of this process. An
+            attempt that the quota has ended does not count, unless only one is allowed.
         time_limit: seconds after which a handler is cancelled, and its attempt has failed. A thread
             cannot be stopped: there is a warning, its job stays held, and its outcome counts.
         grace: seconds that running jobs get after a stop; a further cancellation ends them. Then
@@ -316,7 +322,7 @@ class Queue(Generic[T]):
         return inspection.count_jobs(self)
 
     @metrics
-    def consensual_measure(self, now: float) -> Iterator[Metric | Table]:
+    def consensual_measure(self, now: float) -> Iterator[Metric | Table | Problem]:
         """Yield what Prometheus and the dashboard show."""
         return inspection.measure(self, now)
 
@@ -352,6 +358,21 @@ class Queue(Generic[T]):
         """For workers: end whatever delivery a lease has. A late claim then takes nothing."""
         deliveries.release(self, lease, outcome)
 
+    @command(urgent=True)
+    def consensual_postpone(self, lease: Lease, error: str, retry: Retry | None) -> None:
+        """For workers: like `consensual_release`, for an attempt that the quota has ended."""
+        deliveries.postpone(self, lease, Outcome('failed', error=error, retry=retry))
+
+    @command(urgent=True)
+    def consensual_acquit(self, id: int) -> None:  # noqa: A002
+        """For `work`: declare that a job has lost its lease without killing its worker."""
+        deliveries.acquit(self, id)
+
+    @query
+    def consensual_is_full(self) -> bool:
+        """For `work`: return whether `put` waits for `max_size`."""
+        return room.is_full(self)
+
     @query
     def consensual_held(self, lease: Lease) -> Assignment[T] | None:
         """For `work`: return the job of a lease."""
@@ -367,6 +388,16 @@ class Queue(Generic[T]):
         """For `wait`: return the status of a job if it has ended."""
         return None if id in self.jobs else inspection.find_status(self, id)
 
+    @query
+    def consensual_ends(self, ids: list[int]) -> tuple[dict[int, JobStatus], bool]:
+        """For `wait`: return the status of the jobs that have ended, and whether there are more."""
+        return inspection.find_ends(self, ids)
+
+    @query
+    def consensual_progress(self) -> str:
+        """For `wait`: return a text that changes when a job ends."""
+        return inspection.describe_progress(self)
+
     @command
     def consensual_sweep(self, after: int, retries: bool) -> tuple[int, int | None]:
         """Retry or drop a page of failed jobs. Return their number, and the id to go on after."""
@@ -375,17 +406,24 @@ class Queue(Generic[T]):
         count = sum(map(step, numbers))
         return count, numbers[-1] if len(numbers) == PAGE else None
 
-    # Timers.
+    # Timers. Each frees its place, which the results get if none was left for them.
 
     @command
     def end_delay(self, id: int) -> None:  # noqa: A002
         """Make a delayed job ready. Its timer calls this."""
         lifecycle.end_delay(self, id)
+        results.plan_expiry(self)
+
+    @command
+    def consensual_expire_results(self) -> None:
+        """Forget the kept results that are due. Their timer calls this."""
+        results.expire(self)
 
     @command
     def consensual_expire(self, id: int) -> None:  # noqa: A002
-        """Forget a kept result. Its timer calls this."""
-        results.expire(self, id)
+        """Forget a result of protocol version 4. Its timer calls this."""
+        legacy.expire(self, id)
+        results.plan_expiry(self)
 
     # Steps that existing subclasses call or replace.
 

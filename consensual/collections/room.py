@@ -1,9 +1,22 @@
-"""Whether a `Queue` has room for a job, and what its jobs count towards the quota."""
+"""Whether a `Queue` has room for a job, and what its jobs count towards the quota.
 
-from typing import TYPE_CHECKING, TypeVar
+Beyond the quota there is a *reserve*, and each queue has an equal *share* of it. So one backlog
+blocks neither the next stage of its pipeline nor a neighbour.
 
-from consensual import within_quota
-from consensual.collections.jobs import Job
+`Queue.consensual_size` is the sum of the sizes of all jobs and kept results. An application can
+change jobs by the attributes, which makes it *drift*. The `Tallies` show that. A condition then
+adds up the stored sizes for itself, and a command stores the new sums.
+"""
+
+from collections import Counter
+from functools import partial
+from itertools import chain
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+
+from consensual import SharedQuota, context, quota_of
+from consensual.collections import legacy
+from consensual.collections.jobs import Job, Tallies, Tally
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
@@ -15,6 +28,26 @@ T = TypeVar('T')
 NOTES_SIZE = TIMER_SIZE = 200
 """Bytes that `Notes` count towards the quota beside their texts, and the timer of a `put`."""
 
+RESERVE = 1 / 8
+"""The size of the reserve, as a part of the quota."""
+
+RECOUNT_RATIO = 100
+"""Below the quota, a recount waits until one in so many jobs has drifted: it visits all of them."""
+
+Content = Literal['jobs', 'failed', 'results', 'other']
+
+ADVICE: dict[Content, str] = {
+    'jobs': 'Waiting jobs fill it: run more workers.',
+    'failed': 'Failed jobs fill it: call retry_all_failed() or drop_all_failed().',
+    'results': 'Kept results fill it: pass a shorter keep=, or return smaller results.',
+    'other': 'Parts other than queues fill it: remove data from them.',
+}
+
+MORE_MEMORY = 'Or give all nodes more memory, and raise the quota if you have set it.'
+
+
+# Accepting a job.
+
 
 def is_full(queue: 'Queue[T]') -> bool:
     """Return whether the queue has reached its `max_size`."""
@@ -25,25 +58,147 @@ def can_put(queue: 'Queue[T]') -> bool:
     """Return whether `put` need not wait for `max_size`. Raises `QuotaExceeded`."""
     if is_full(queue):
         return False
-    return _was_emptied(queue) or within_quota(queue)
+    quota = quota_of(queue)
+    if quota is None:
+        return legacy.may_grow(queue)
+    quota.check(partial(_find_objection, queue, quota, is_direct=quota.is_direct))
+    return True
 
 
 def admit(queue: 'Queue[T]') -> None:
-    """Raise `QuotaExceeded` unless the present command may add a job."""
-    if _was_emptied(queue):
-        queue.consensual_size = 0
-        queue.consensual_ledger.forget_jobs()
-    within_quota(queue)
+    """Raise `QuotaExceeded` unless the present command may add a job. Correct drifted sums."""
+    if context().protocol_version < 5:
+        legacy.admit(queue)
+        return
+    drift = _find_drift(queue)
+    if drift and drift * RECOUNT_RATIO >= len(queue.jobs) + len(queue.failed):
+        _recount(queue)
+    quota = quota_of(queue)
+    if quota is None or quota.used < quota.limit:
+        return
+    correct_sums(quota)
+    # Only a call by name can still be refused here. Any other has passed `can_put`.
+    quota.check(partial(_find_objection, queue, quota, is_direct=False))
 
 
-def _was_emptied(queue: 'Queue[T]') -> bool:
-    """Return whether a command of the application has emptied the queue by its attributes."""
-    if queue.jobs or queue.failed or queue.consensual_ledger.kept:
-        return False
-    return queue.consensual_size != 0
+def _find_objection(queue: 'Queue[T]', quota: SharedQuota, *, is_direct: bool) -> str | None:
+    """Return None if a queue accepts a job although the quota seems used up; otherwise advice."""
+    queues = find_queues(quota)
+    own = _measure(queue)
+    total = Counter[Content]()
+    for each in queues:
+        total.update(own if each is queue else _measure(each))
+    total['other'] = quota.used - sum(each.consensual_size for each in queues)
+    if total.total() < quota.limit:  # a sum has drifted
+        return None
+    reserve = quota.limit * RESERVE
+    share = reserve / len(queues)
+    if own['jobs'] < share:
+        is_reserve_left = total.total() - total['results'] < quota.limit + reserve
+        if is_reserve_left:
+            return None
+        # Now only the share bounds the memory. Failed jobs would evade that, and so would `direct`,
+        # whose command may go on to add to any other part.
+        if own['jobs'] + own['failed'] >= share:
+            return f'{ADVICE["failed"]} {MORE_MEMORY}'
+        if not is_direct:
+            return None
+    largest = max(ADVICE, key=lambda content: total[content])
+    return f'{ADVICE[largest]} {MORE_MEMORY}'
+
+
+def find_queues(quota: SharedQuota) -> list['Queue[Any]']:
+    """Return the queues that share a quota."""
+    from consensual.collections.queue import Queue  # noqa: PLC0415 - that imports this module
+
+    return [part for part in quota.parts if isinstance(part, Queue)]
+
+
+# Counting.
+
+
+def count(queue: 'Queue[T]', job: Job[T], *, is_failed: bool = False) -> None:
+    """Count a job that has entered `Queue.jobs`, or `Queue.failed`."""
+    queue.consensual_size += job.size
+    tallies = queue.consensual_tallies
+    if tallies is not None:
+        (tallies.failed if is_failed else tallies.jobs).add(job)
+
+
+def uncount(queue: 'Queue[T]', job: Job[T], *, is_failed: bool = False) -> None:
+    """Stop counting a job that has left `Queue.jobs`, or `Queue.failed`."""
+    queue.consensual_size -= job.size
+    tallies = queue.consensual_tallies
+    if tallies is not None:
+        (tallies.failed if is_failed else tallies.jobs).remove(job)
 
 
 def charge(queue: 'Queue[T]', job: Job[T], size: int) -> None:
     """Count further bytes for one of `Queue.jobs`."""
+    tallies = queue.consensual_tallies
+    if tallies is not None:
+        tallies.jobs.size += size
+        if size and not job.size:
+            tallies.jobs.unsized -= 1
     job.size += size
     queue.consensual_size += size
+
+
+# Drift.
+
+
+def _find_drift(queue: 'Queue[T]') -> int:
+    """Return how many jobs the tallies get wrong at least; more than all if there are none yet."""
+    tallies = queue.consensual_tallies
+    if tallies is None:
+        return len(queue.jobs) + len(queue.failed) + 1
+    return tallies.jobs.find_drift(queue.jobs) + tallies.failed.find_drift(queue.failed)
+
+
+def _measure(queue: 'Queue[T]') -> dict[Content, int]:
+    """Return the bytes that a queue really holds. This changes nothing."""
+    tallies = queue.consensual_tallies
+    if tallies is None or _find_drift(queue):
+        tallies, results = _add_up(queue)
+    else:
+        results = queue.consensual_size - tallies.jobs.size - tallies.failed.size
+    return {'jobs': tallies.jobs.size, 'failed': tallies.failed.size, 'results': results}
+
+
+def _add_up(queue: 'Queue[T]') -> tuple[Tallies, int]:
+    """Return new tallies, and the bytes of the kept results."""
+    kept = chain(queue.consensual_results.kept.values(), queue.consensual_ledger.kept.values())
+    return Tallies(Tally.of(queue.jobs), Tally.of(queue.failed)), sum(map(attrgetter('size'), kept))
+
+
+def correct_sums(quota: SharedQuota) -> None:
+    """Recount each queue that has drifted. Only a command may do that."""
+    for queue in find_queues(quota):
+        if _find_drift(queue):
+            _recount(queue)
+
+
+def _recount(queue: 'Queue[T]') -> None:
+    tallies, results = _add_up(queue)
+    size = tallies.jobs.size + tallies.failed.size + results
+    if size != queue.consensual_size:
+        _forget_removed(queue)
+    queue.consensual_tallies = tallies
+    queue.consensual_size = size
+
+
+def _forget_removed(queue: 'Queue[T]') -> None:
+    """Free what the ledger has of jobs that are gone, because it no longer counts."""
+    ledger = queue.consensual_ledger
+    jobs = queue.jobs
+    for number in ledger.notes.keys() - jobs.keys() - queue.failed.keys():
+        key = ledger.notes.pop(number).key
+        if key is not None and ledger.keys.get(key) == number:
+            del ledger.keys[key]
+        ledger.next_suspects.pop(number, None)
+    ledger.suspects = {worker: job for worker, job in ledger.suspects.items() if job in jobs}
+    ready_since = Counter(filter(None, map(attrgetter('since'), jobs.values())))
+    ledger.ready_since = dict(sorted(ready_since.items()))
+    ledger.counted = ready_since.total()
+    if ledger.cancelled:
+        ledger.cancelled = sum(number not in jobs for _, number in queue.ready)

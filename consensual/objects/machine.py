@@ -19,7 +19,7 @@ import msgspec
 from consensual._host.scheduling import finish
 from consensual._parts import MARK, class_of
 from consensual.machines import Lock
-from consensual.machines.kv.quota import SET_QUOTA
+from consensual.machines.kv.quota import SET_QUOTA, QuotaExceeded
 from consensual.objects.attributes import Attributes, NoState, divide
 from consensual.objects.codec.comparison import Comparison
 from consensual.objects.codec.rules import INITIAL, LEGACY, MARKED_INITIAL, Rules, rules_of
@@ -30,11 +30,12 @@ from consensual.objects.decimal_context import (
     run_in,
     warn_if_different,
 )
+from consensual.objects.exceptions import ENDED_BY_QUOTA
 from consensual.objects.methods import Method
 from consensual.objects.monitoring import Monitor
 from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
-from consensual.objects.quota import ObjectQuota, marking_refusals
+from consensual.objects.quota import RESERVE_PROTOCOL, ObjectQuota
 from consensual.objects.upgrades.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.upgrades.announcements import Programs
 from consensual.objects.upgrades.schema import describe
@@ -43,7 +44,7 @@ from consensual.raft.built_in import AT_LEASE_END, HAS_ROOM
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated, NotInUse
-from consensual.raft.handlers import conditional_form
+from consensual.raft.handlers import conditional_form, processor_failed
 from consensual.raft.interfaces import MachineHooks
 from consensual.raft.overview import MethodOverview, Overview
 from consensual.raft.parameters import SIZE_LIMIT
@@ -84,6 +85,8 @@ class MethodMachine:
         self.quota = ObjectQuota(self.parts)
         self._monitor = Monitor(self.parts)
         self._commands: dict[str, Method] = {}  # also their conditional forms
+        # By command: its condition, if that takes no arguments.
+        self._plain_conditions: dict[str, Callable[[None], object] | None] = {}
         self._first_with_condition: dict[tuple[ReplicatedPart, int], CommandHandler] = {}
         for part in self.parts:
             for name, method in part.methods.items():
@@ -148,13 +151,14 @@ class MethodMachine:
         program: None while a node of protocol version 1 may be a member.
         is_restoring: `restore` follows, with a state that was written under `program`.
         """
-        self._rules = rules_of(1 if program is None else program.release)
+        protocol_version = 1 if program is None else program.release
+        self._rules = rules_of(protocol_version)
         before, context = self._active, None if program is None else context_of(program.environment)
         if context is not None and context is not self._decimal and '"decimal"' in self.shape:
             warn_if_different(context)
         self._decimal, self._run_command = context, isolate(context)
         active = None if program is None else find_active_schema(self.shape, program.shape)
-        self.quota.use(active, self._rules)
+        self.quota.use(active, self._rules, protocol_version)
         if active is not None:
             for prefix, attributes in self._attributes.items():
                 attributes.use(active.active, active.active.state.get(prefix))
@@ -232,6 +236,9 @@ class MethodMachine:
             handler = replace(handler, at_lease_end=True, check=partial(_reject_lease_end, name))
         if method.when is not None:
             handler = self._add_conditions(part, method, handler)
+            takes_no_arguments = method.when_id == id(method.when)
+            if takes_no_arguments:
+                self._plain_conditions[name] = handler.when
             conditional = replace(
                 self._handler(part, method, name + CONDITIONAL),
                 when=handler.when,
@@ -247,7 +254,7 @@ class MethodMachine:
         """Return a handler with conditions. Commands that share `when` then share its line."""
 
         def prepare(condition: Callable[[Any], object]) -> Callable[[Any], object]:
-            holds = marking_refusals(condition)
+            holds = self.quota.marking_refusals(condition)
             return lambda packed: run_in(self._decimal, holds, packed)
 
         if method.unless is not None:
@@ -286,7 +293,12 @@ class MethodMachine:
                 raise RuntimeError(
                     'the replicated object has no initial state yet: wait for Cluster.ready()'
                 )
-            result = self._run_command(run, packed)
+            try:
+                result = self._run_command(run, packed)
+            except QuotaExceeded as error:
+                if self.quota.protocol_version < RESERVE_PROTOCOL:
+                    raise
+                raise processor_failed(str(error), ENDED_BY_QUOTA) from error
             if self._active is not None and name in self._active.downgraded_results:
                 return self._active.downgrade_result(name, result)
             return result
@@ -461,7 +473,7 @@ class ObjectMachine(MethodMachine):
         }
         self.processors[SET_INITIAL_STATE] = self._initial_handler()
         self.processors[SET_QUOTA] = self.quota.handler
-        self.queries[HAS_ROOM] = lambda _: self.quota.has_room
+        self.queries[HAS_ROOM] = self._has_room
         for name, service in self._services.items():
             for command, handler in service.processors.items():
                 self.processors[f'@{name}.{command}'] = handler
@@ -472,6 +484,11 @@ class ObjectMachine(MethodMachine):
     def missing_commands(self) -> list[str]:
         """The active commands that the object lacks, sorted."""
         return [] if self._active is None else self._active.missing_commands
+
+    def _has_room(self, action: object) -> bool:
+        """Return whether the quota has room for that command. Clients of release 4 name none."""
+        condition = self._plain_conditions.get(action) if isinstance(action, str) else None
+        return self.quota.has_room_for(condition)
 
     def _overview(self) -> Overview:
         own, locks = super()._overview(), self.locks.consensual_hooks.overview()

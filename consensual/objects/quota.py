@@ -7,6 +7,7 @@ depend on both, so nothing here may depend on a node's memory, or on its version
 
 import re
 from collections.abc import Callable, Collection
+from operator import attrgetter
 from types import NoneType
 from typing import Annotated, Any
 
@@ -20,7 +21,7 @@ from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.upgrades.active_schema import ActiveSchema, Downgrade
 from consensual.raft.built_in import BEYOND_QUOTA
-from consensual.raft.errors import InvalidParameters
+from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from consensual.raft.handlers import CommandHandler, current_handler, processor_failed
 
 QuotaUsage = Annotated[int, 'consensual.QuotaUsage']
@@ -28,6 +29,9 @@ QuotaUsage = Annotated[int, 'consensual.QuotaUsage']
 
 PROTOCOL = 4
 """The first protocol version in which objects have a quota."""
+
+RESERVE_PROTOCOL = 5
+"""The first protocol version in which a part can grow beyond the quota; see `quota_of`."""
 
 OVERHEADS = {dict: 72, list: 24, str: 24, int: 8, float: 8, bool: 8, NoneType: 8}
 """Bytes that each JSON value counts beside its text.
@@ -71,16 +75,52 @@ def within_quota(part: object, /) -> bool:
     return True
 
 
-def marking_refusals(condition: Callable[[Any], object]) -> Callable[[Any], object]:
-    """Return a condition whose `QuotaExceeded` tells the caller that nothing was done."""
+def quota_of(part: object, /) -> 'SharedQuota | None':
+    """Return the quota of a part with a `QuotaUsage`, for rules beyond that of `within_quota`.
 
-    def holds(arguments: Any) -> object:
-        try:
-            return condition(arguments)
-        except QuotaExceeded as error:
-            raise processor_failed(str(error), BEYOND_QUOTA) from error
+    Use it in a condition or command, and do not store it. The result is None without a limit,
+    outside of a cluster, and until protocol version 5 is active.
+    """
+    place = ReplicatedPart.find(part)
+    if place is None or place.quota is None:
+        return None
+    if place.quota.limit is None or place.quota.protocol_version < RESERVE_PROTOCOL:
+        return None
+    return SharedQuota(place.quota, place, place.quota.limit)
 
-    return holds
+
+class SharedQuota:
+    """The quota as one part sees it; the same on all nodes.
+
+    limit: in bytes.
+    """
+
+    def __init__(self, quota: 'ObjectQuota', place: ReplicatedPart, limit: int) -> None:
+        self.limit = limit
+        self._quota = quota
+        self._place = place
+
+    @property
+    def used(self) -> int:
+        """The bytes that all parts count."""
+        return self._quota.used
+
+    @property
+    def parts(self) -> list[object]:
+        """The parts of the active schema that share the quota, in the order of their paths."""
+        return [part.instance for part in self._quota.parts]
+
+    @property
+    def is_direct(self) -> bool:
+        """In a condition: whether `direct` checks it, so that the command may go on to add more."""
+        return not self._quota.is_in_condition
+
+    def check(self, find_objection: Callable[[], str | None]) -> None:
+        """Like `within_quota`, but if the quota is used up, a function decides.
+
+        find_objection: returns None to admit the command, or the advice for `QuotaExceeded`.
+        """
+        self._quota.check(self._place, find_objection)
 
 
 class ObjectQuota:
@@ -89,12 +129,17 @@ class ObjectQuota:
     limit: in bytes; None for no limit. It is the only replicated state here.
     refusals: the checks that have failed in this process, in commands and in conditions.
     is_needed: a part of this node's version has a `QuotaUsage`.
+    parts: those that count in the active version, in the order of their paths.
+    is_in_condition: a condition runs before its command, or for a caller that waits.
     handler: that of the command that sets the limit. Only `Operations.administer` can send it.
     """
 
     def __init__(self, parts: Collection[ReplicatedPart]) -> None:
         self.limit: int | None = None
         self.refusals = 0
+        self.protocol_version = 1
+        self.parts: list[ReplicatedPart] = []
+        self.is_in_condition = False
         self._declared = [
             (part, name)
             for part in parts
@@ -112,12 +157,14 @@ class ObjectQuota:
             self.set_limit, decode=decoder.decode, check=_reject_caller, release=PROTOCOL
         )
 
-    def use(self, schema: ActiveSchema | None, rules: Rules) -> None:
+    def use(self, schema: ActiveSchema | None, rules: Rules, protocol_version: int) -> None:
         """Count only what the active version has, from now on."""
         self._schema, self._rules = None if rules.is_legacy else schema, rules
+        self.protocol_version = protocol_version
         self._writers.clear()
         self._usages = [each for each in self._declared if self._find_downgrade(*each)]
         counted = {part for part, _ in self._usages}
+        self.parts = sorted(counted, key=attrgetter('path'))
         for part, _ in self._declared:
             part.quota = self if part in counted else None
 
@@ -138,18 +185,50 @@ class ObjectQuota:
         """Whether parts may grow. So one command can exceed the limit, and any value fits."""
         return self.limit is None or self.used < self.limit
 
-    def check(self, part: ReplicatedPart) -> None:
-        """Raise `QuotaExceeded` unless a part may grow; see `within_quota`."""
+    def marking_refusals(self, condition: Callable[[Any], object]) -> Callable[[Any], object]:
+        """Return a condition whose `QuotaExceeded` tells the caller that nothing was done."""
+
+        def holds(arguments: Any) -> object:
+            self.is_in_condition = True
+            try:
+                return condition(arguments)
+            except QuotaExceeded as error:
+                raise processor_failed(str(error), BEYOND_QUOTA) from error
+            finally:
+                self.is_in_condition = False
+
+        return holds
+
+    def has_room_for(self, condition: Callable[[None], object] | None) -> bool:
+        """Return whether a call that was refused should try again. This counts as no refusal.
+
+        condition: from `marking_refusals`, if it needs no arguments. It may know of a reserve.
+        """
+        if self.has_room or condition is None:
+            return self.has_room
+        refusals = self.refusals
+        try:
+            return bool(condition(None))
+        except ProcessorFailed:
+            return False
+        finally:
+            self.refusals = refusals
+
+    def check(
+        self, part: ReplicatedPart, find_objection: Callable[[], str | None] = lambda: ADVICE
+    ) -> None:
+        """Raise `QuotaExceeded` unless a part may grow; see `within_quota` and `SharedQuota`."""
         call = current_handler.get()
         if call is not None and not call.is_active:
             call = None
         if call is not None and (call.index == self._admitted or not call.has_caller):
             return
-        if not self.has_room:
+        advice = None if self.has_room else find_objection()
+        if advice is not None:
             self.refusals += 1
             raise QuotaExceeded(
                 f'nothing was added to {part.path or "the object"}, because the quota of '
-                f'{self.limit:,} bytes is used up. {ADVICE}'
+                f'{self.limit:,} bytes is used up. {advice}'
             )
         if call is not None:
             self._admitted = call.index
@@ -178,6 +257,7 @@ ADVICE = (
     'Run more workers, or drop failed jobs. Or give all nodes more memory, and raise the quota if '
     'you have set it.'
 )
+"""Outcomes of old log entries have this text, so it must not change."""
 
 
 def _overhead_of(value: Any) -> int:

@@ -6,10 +6,15 @@ from math import inf
 from consensual._host.logs import describe_size
 from consensual._host.memory_plan import MemoryPlan
 from consensual.machines.kv.quota import SET_QUOTA
-from consensual.objects.quota import ADVICE, PROTOCOL, ObjectQuota
+from consensual.objects.quota import PROTOCOL, ObjectQuota
 from consensual.raft import Gauge, Node, Problem
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.quota import NEARLY_FULL, QuotaKeeper
+
+ADVICE = (
+    'Run more workers, drop failed jobs, or keep results for a shorter time. Or give all nodes '
+    'more memory, and raise the quota if you have set it.'
+)
 
 
 def make_quota_keeper(node: Node, quota: ObjectQuota, setting: float | None) -> QuotaKeeper | None:

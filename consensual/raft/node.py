@@ -374,6 +374,7 @@ class Node:
             *check_host(status.id, self._storage, metrics.snapshot_size),
             *(finding for finding in self.measure_parts() if isinstance(finding, Problem)),
             *(() if run is None else run.watches.inspect()),
+            *self._applier.schedule.inspect(),
             *(finding for check in self._checks for finding in self._run_check(check)),
         ]
 

@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 from consensual.collections.jobs import DONE, RETURNED, Delivery, Outcome
 from consensual.collections.worker.options import Options
-from consensual.collections.worker.outcomes import outcome_of
+from consensual.collections.worker.outcomes import log_failure, outcome_of
 from consensual.collections.worker.sources import HeldJob
 
 T = TypeVar('T')
@@ -103,9 +103,26 @@ class Runner(Generic[T]):
 
     def _fail(self, delivery: Delivery[T], error: BaseException) -> Outcome:
         outcome = outcome_of(error, self._options.retry)
-        text = 'attempt %d of job %d has failed: %s'
-        logger.warning(text, delivery.attempt, delivery.id, outcome.error, exc_info=error)
+        log_failure(delivery, outcome, error)
+        _drop_tracebacks(error)
         return outcome
+
+
+def _drop_tracebacks(error: BaseException) -> None:
+    """Free a handler's local variables, also if its exception is in a reference cycle.
+
+    `traceback.clear_frames` would close coroutines that have passed the exception on and still run.
+    """
+    waiting = [error]
+    seen = set[int]()
+    for each in waiting:  # the list grows meanwhile
+        if id(each) in seen:
+            continue
+        seen.add(id(each))
+        each.with_traceback(None)
+        waiting += (it for it in (each.__cause__, each.__context__) if it is not None)
+        if isinstance(each, BaseExceptionGroup):
+            waiting += each.exceptions
 
 
 async def _await_within(call: Awaitable[object], began_at: float, limit: float) -> object:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from consensual import ConsensualError, Lease, cluster_of, retry_temporary, with_timeout
 from consensual.collections.jobs import DONE, Outcome, Retry
 from consensual.collections.worker.options import Stop
+from consensual.collections.worker.outcomes import LOST
 from consensual.collections.worker.sources import HeldJob, JobSource, Unreadable, read_held, release
 
 if TYPE_CHECKING:
@@ -72,6 +73,10 @@ class _SubclassSource(JobSource[T]):
     async def report(self, lease: Lease, _: HeldJob[T], outcome: Outcome) -> None:
         await self.release(lease, outcome)
 
+    async def report_last(self, lease: Lease, _: HeldJob[T], outcome: Outcome) -> None:
+        if outcome is not LOST:  # that is left to the subclass's `take_back`
+            await self.release(lease, outcome)
+
     async def release(self, lease: Lease, outcome: Outcome) -> None:
         await release(self._queue, lease, outcome)
 
@@ -95,6 +100,10 @@ class _Protocol3Source(JobSource[T]):
         elif not self._stop.is_set:  # the only way to delay the job is to keep it
             delay = self._retry.delay_after(job.attempt, job.id)
             await self._stop.sleep(min(delay, UPGRADE_CHECK))
+
+    async def report_last(self, lease: Lease, job: HeldJob[T], outcome: Outcome) -> None:
+        if outcome is DONE:
+            await self.report(lease, job, outcome)
 
     async def release(self, lease: Lease, outcome: Outcome) -> None:
         """Do nothing: the end of the lease returns its job."""

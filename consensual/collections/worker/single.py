@@ -8,12 +8,19 @@ from math import inf
 from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakKeyDictionary
 
-from consensual import ConsensualError, Lease, cluster_of, retry_temporary, with_timeout
+from consensual import (
+    ConsensualError,
+    Lease,
+    cluster_of,
+    end_lease_after,
+    retry_temporary,
+    with_timeout,
+)
 from consensual.collections.holding import hold
-from consensual.collections.jobs import Delivery, Retry
+from consensual.collections.jobs import DONE, Delivery, Retry
 from consensual.collections.worker.options import check_retry
-from consensual.collections.worker.outcomes import outcome_of
-from consensual.collections.worker.sources import release, try_briefly
+from consensual.collections.worker.outcomes import Postponement, log_failure, outcome_of
+from consensual.collections.worker.sources import RELEASE_TIME, release, try_briefly
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
@@ -36,12 +43,33 @@ async def take_one(
         try:
             yield delivery
         except Exception as error:
-            if retry is not None:
-                await try_briefly(release(queue, lease, outcome_of(error, retry)), delivery.id)
+            await _report_failure(queue, lease, delivery, error, retry)
             raise
-        await retry_temporary(partial(queue.finish, lease, delivery.id))
+        try:
+            await retry_temporary(partial(queue.finish, lease, delivery.id))
+        except asyncio.CancelledError:  # after an outage, the cluster may still have the lease
+            end_lease_after(queue, lease, _finish_late(queue, lease))
+            raise
         if await _is_plain(queue):
             cluster_of(queue).reuse_lease(lease)
+
+
+async def _report_failure(
+    queue: 'Queue[T]', lease: Lease, delivery: Delivery[T], error: Exception, retry: Retry | None
+) -> None:
+    """Report an exception if there is a policy, or if the quota has caused it."""
+    outcome = outcome_of(error, retry)
+    is_postponed = isinstance(outcome, Postponement)
+    if retry is None and not (is_postponed and await _ask_if_plain(queue, RELEASE_TIME)):
+        return  # the job is left to `take_back`, which may be that of a subclass
+    if is_postponed:
+        log_failure(delivery, outcome, error)
+    await try_briefly(release(queue, lease, outcome), delivery.id)
+
+
+async def _finish_late(queue: 'Queue[T]', lease: Lease) -> None:
+    with suppress(ConsensualError):  # the caller has got an error already
+        await release(queue, lease, DONE)
 
 
 _plain: WeakKeyDictionary[object, tuple[bool, float]] = WeakKeyDictionary()
@@ -57,8 +85,13 @@ async def _is_plain(queue: 'Queue[T]') -> bool:
     is_plain, until = _plain.get(queue, (False, -inf))
     if now >= until:
         _plain[queue] = is_plain, now + 10  # other blocks need not ask as well
-        is_plain = False
-        with suppress(ConsensualError):
-            is_plain = await with_timeout(queue.consensual_is_plain, 0.5)()
+        is_plain = await _ask_if_plain(queue, 0.5)
         _plain[queue] = is_plain, now + 10
     return is_plain
+
+
+async def _ask_if_plain(queue: 'Queue[T]', seconds: float) -> bool:
+    try:
+        return await with_timeout(queue.consensual_is_plain, seconds)()
+    except ConsensualError:
+        return False

@@ -7,16 +7,26 @@ case is the loop in `_Slot._take_jobs`.
 
 import asyncio
 import logging
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from math import inf
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from consensual import ClusterError, InvalidParameters, Lease, LeaseLost, OutcomeUnknown, cluster_of
+from consensual import (
+    ClusterError,
+    ConsensualError,
+    InvalidParameters,
+    Lease,
+    LeaseLost,
+    OutcomeUnknown,
+    cluster_of,
+    end_lease_after,
+    track_calls,
+)
 from consensual.collections.jobs import RETURNED, UNREADABLE, Outcome
 from consensual.collections.worker.attempts import Runner
 from consensual.collections.worker.legacy import Fallback
 from consensual.collections.worker.options import Options, Stop
-from consensual.collections.worker.outcomes import FailJob, outcome_of
+from consensual.collections.worker.outcomes import LOST, FailJob, Postponement, outcome_of
 from consensual.collections.worker.sources import (
     RELEASE_TIME,
     ExchangeSource,
@@ -38,6 +48,9 @@ CLEANUP_TIME = 10.0
 PAUSE = 0.1
 """Seconds before a slot starts again after an error."""
 
+DEADLOCK_CHECK = 3.0
+"""Seconds between two looks whether all slots wait in `put`."""
+
 logger = logging.getLogger('consensual')
 
 
@@ -58,13 +71,15 @@ class Worker(Generic[T]):
         """Work until a stop, or until a slot has an error that waiting cannot cure."""
         slots = [_Slot(self) for _ in range(self.options.concurrency)]
         waiting = asyncio.create_task(self.stop.wait_for_event())
-        tasks = [waiting, *(slot.start() for slot in slots)]
+        watchdog = asyncio.create_task(self._warn_of_deadlocks(slots))
+        tasks = [waiting, watchdog, *(slot.start() for slot in slots)]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError as error:
             self._cancellation = error
         self.stop.set()
         waiting.cancel()
+        watchdog.cancel()
         await self._end_slots(slots, tasks)
         errors = [task.exception() for task in tasks if not task.cancelled()]
         for reason in self._cancellation, *errors:
@@ -89,6 +104,29 @@ class Worker(Generic[T]):
             for slot in slots:
                 slot.interrupt()
 
+    async def _warn_of_deadlocks(self, slots: list['_Slot[T]']) -> None:
+        """Warn once each time that all slots wait for room that only a slot can make."""
+        has_warned = False
+        while True:
+            earlier = [slot.find_puts() for slot in slots]
+            await asyncio.sleep(DEADLOCK_CHECK)
+            if not all(slot.find_puts() & puts for slot, puts in zip(slots, earlier, strict=True)):
+                has_warned = False
+            elif not has_warned and await self._is_queue_full():
+                has_warned = True
+                logger.warning(
+                    'all %d slot(s) of a worker wait in put() for their own queue, which has '
+                    'reached its max_size. Unless another worker makes room, they wait for ever: '
+                    'put follow-up jobs into a second queue, or call configure(max_size=None)',
+                    len(slots),
+                )
+
+    async def _is_queue_full(self) -> bool:
+        try:
+            return await self.queue.consensual_is_full()
+        except ConsensualError:  # an outage, or a node of release 4
+            return False
+
     async def find_source(self, lease: Lease) -> JobSource[T]:
         """Return the commands with which a new lease takes its jobs."""
         self._source.worker_id = self._source.worker_id or lease
@@ -112,6 +150,7 @@ class _Slot(Generic[T]):
     _source: JobSource[T]  # that of the present lease
 
     def __init__(self, worker: Worker[T]) -> None:
+        self.find_puts: Callable[[], set[object]] = set  # the handler's calls for its own queue
         self._worker = worker
         self._options = worker.options
         self._stop = worker.stop
@@ -119,6 +158,8 @@ class _Slot(Generic[T]):
         self._runner = Runner(worker.options, self._is_interrupted)
         self._job: int | None = None  # the id, from the start of a job until it is reported
         self._attempt: asyncio.Task[Outcome] | None = None
+        self._unreported: tuple[HeldJob[T], Outcome] | None = None
+        self._last_report: asyncio.Task[None] | None = None  # it outlasts the block of its lease
         self._is_grace_over = False
         self._limit: asyncio.Timeout | None = None  # see `_within_limit`
 
@@ -151,11 +192,10 @@ class _Slot(Generic[T]):
 
     async def _run(self) -> None:
         """Work with one lease after another."""
-        cluster = cluster_of(self._worker.queue)
+        self.find_puts = track_calls(self._worker.queue.put)
         while not self._stop.is_set:
             try:
-                async with cluster.lease(ttl=self._options.ttl) as lease:
-                    await self._use(lease)
+                await self._hold_lease()
             except (ClusterError, LeaseLost, OutcomeUnknown, Unreadable) as error:
                 self._warn_of(error)
                 self._job = None
@@ -171,19 +211,51 @@ class _Slot(Generic[T]):
         else:
             logger.warning('job %d may run again: %s', self._job, error, exc_info=error)
 
+    async def _hold_lease(self) -> None:
+        """Work with a new lease, and wait for its last report if that is left over.
+
+        In an outage, this process gives up its leases. The cluster keeps them, because time without
+        a leader does not count there. So a report can still arrive in time.
+        """
+        self._unreported = self._last_report = None
+        try:
+            async with cluster_of(self._worker.queue).lease(ttl=self._options.ttl) as lease:
+                await self._use(lease)
+        except LeaseLost as error:
+            await self._wait_for_last_report(error)
+        except asyncio.CancelledError:
+            if self._last_report is not None:
+                await try_briefly(self._last_report, self._job)
+            raise
+
+    async def _wait_for_last_report(self, loss: LeaseLost) -> None:
+        if self._last_report is None or self._unreported is None:
+            raise loss
+        _, outcome = self._unreported
+        if outcome is RETURNED:  # the handler was interrupted, so no work is saved by waiting
+            self._warn_of(loss)
+            self._job = None
+            if self._stop.is_set:
+                await try_briefly(self._last_report, None)
+                return
+        await self._within_limit(self._last_report)
+
     async def _use(self, lease: Lease) -> None:
         """Work with a lease. It must end afterwards."""
         self._source = await self._worker.find_source(lease)
         try:
             await self._within_limit(self._take_jobs(lease))
         except asyncio.CancelledError:
-            if self._stop.is_set:  # a claim may be on its way
+            if self._unreported is not None:
+                report = self._report_last(lease, *self._unreported)
+                self._last_report = end_lease_after(self._worker.queue, lease, report)
+            elif self._stop.is_set:  # a claim may be on its way
                 await try_briefly(self._source.release(lease, RETURNED), self._job)
             raise
 
     async def _within_limit(self, work: Awaitable[None]) -> None:
         """Wait for work with reports, until the time that `interrupt` sets for them."""
-        self._limit = limit = asyncio.timeout(None)
+        self._limit = limit = asyncio.timeout(RELEASE_TIME if self._is_grace_over else None)
         try:
             async with limit:
                 await work
@@ -199,19 +271,24 @@ class _Slot(Generic[T]):
             while not self._stop.is_set:
                 job = await self._source.take(lease)
                 while job is not None:
-                    outcome = await self._work_on(lease, job)
-                    job = await self._report(lease, job, outcome)
+                    outcome = await self._work_on(job)
+                    if isinstance(outcome, Postponement):
+                        await self._postpone(lease, job, outcome)
+                        return
+                    job = await self._report(self._source.report, lease, job, outcome)
+                    self._unreported = None
                 if not self._source.reuses_leases:
                     return
                 self._job = None
         except Unreadable:
+            self._unreported = None
             await self._source.release(lease, UNREADABLE)
             raise
         except OutcomeUnknown:  # of a claim
             await self._source.release(lease, RETURNED)
             raise
 
-    async def _work_on(self, lease: Lease, job: HeldJob[T]) -> Outcome:
+    async def _work_on(self, job: HeldJob[T]) -> Outcome:
         self._job = job.id
         if self._stop.is_set:
             return RETURNED
@@ -219,20 +296,35 @@ class _Slot(Generic[T]):
         try:
             outcome = await self._attempt
         except asyncio.CancelledError:  # before its first step, or after its last
-            outcome = RETURNED
+            outcome = RETURNED if self._attempt.cancelled() else self._attempt.result()
         self._attempt = None
+        self._unreported = job, outcome
         if self._task.cancelling():  # the lease is lost, or the event loop ends
-            if outcome is not RETURNED:
-                await try_briefly(self._source.release(lease, outcome), job.id)
             raise asyncio.CancelledError
         if self._is_grace_over:
             self.interrupt()
         return outcome
 
-    async def _report(self, lease: Lease, job: HeldJob[T], outcome: Outcome) -> HeldJob[T] | None:
+    async def _postpone(self, lease: Lease, job: HeldJob[T], outcome: Postponement) -> None:
+        await self._source.report_last(lease, job, outcome)
+        self._unreported = None
+        await self._stop.sleep(PAUSE)  # the next job would most likely be refused, too
+
+    async def _report_last(self, lease: Lease, job: HeldJob[T], outcome: Outcome) -> None:
+        if outcome is RETURNED and not self._stop.is_set:
+            outcome = LOST
+        await self._report(self._source.report_last, lease, job, outcome)
+
+    async def _report(
+        self,
+        send: Callable[[Lease, HeldJob[T], Outcome], Awaitable[HeldJob[T] | None]],
+        lease: Lease,
+        job: HeldJob[T],
+        outcome: Outcome,
+    ) -> HeldJob[T] | None:
         """Report an outcome, and return the next job. A result that is refused fails its job."""
         try:
-            return await self._source.report(lease, job, outcome)
+            return await send(lease, job, outcome)
         except InvalidParameters as error:
             if outcome.result is None:
                 raise
@@ -240,5 +332,5 @@ class _Slot(Generic[T]):
                 'the work was done, but its result cannot be kept. Return JSON values within '
                 f'1 MiB, such as dataclasses.asdict(result) for a dataclass ({error})'
             )
-        logger.error('job %d has failed: %s', self._job, failure)
-        return await self._source.report(lease, job, outcome_of(failure, self._options.retry))
+        logger.error('job %d has failed: %s', job.id, failure)
+        return await send(lease, job, outcome_of(failure, self._options.retry))

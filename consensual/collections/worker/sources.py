@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Generic, NamedTuple, Protocol, TypeVar
@@ -11,13 +12,15 @@ from typing import TYPE_CHECKING, Generic, NamedTuple, Protocol, TypeVar
 from consensual import (
     ConsensualError,
     Lease,
+    LeaseLost,
     ResultTooLarge,
     UnknownAction,
     retry_temporary,
     with_strict_result,
 )
-from consensual.collections.jobs import DONE, Assignment, Outcome, Retry
+from consensual.collections.jobs import DONE, RETURNED, Assignment, Outcome, Retry
 from consensual.collections.worker.options import Stop
+from consensual.collections.worker.outcomes import LOST, Postponement
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
@@ -62,6 +65,12 @@ class JobSource(Protocol[T]):
     async def report(self, lease: Lease, job: HeldJob[T], outcome: Outcome, /) -> HeldJob[T] | None:
         """End a delivery, and return the lease's next job, if any. Raises `Unreadable`."""
 
+    async def report_last(self, lease: Lease, job: HeldJob[T], outcome: Outcome, /) -> None:
+        """End a delivery whose `report` may have been applied. The lease must end afterwards.
+
+        Raises `LeaseLost` if the cluster no longer has the lease.
+        """
+
     async def release(self, lease: Lease, outcome: Outcome) -> None:
         """End whatever delivery the lease has. The lease must end afterwards."""
 
@@ -100,6 +109,26 @@ class ExchangeSource(JobSource[T]):
             send = partial(self._exchange_alone, lease, job.token, outcome)
         return await self._read(lease, retry_temporary(send))
 
+    async def report_last(self, lease: Lease, job: HeldJob[T], outcome: Outcome) -> None:
+        """See `JobSource.report_last`."""
+        if outcome is LOST:
+            outcome = replace(outcome, retry=self._retry)
+        try:
+            if not isinstance(outcome, Postponement):
+                # By its token, because the lease may hold the next job already. That goes back.
+                await self._end_by_token(lease, job.token, outcome)
+                outcome = RETURNED
+            await self.release(lease, outcome)
+        except LeaseLost:
+            with suppress(UnknownAction):  # before protocol version 5
+                await retry_temporary(partial(self._queue.consensual_acquit, job.id))
+            raise
+
+    async def _end_by_token(self, lease: Lease, token: int, outcome: Outcome) -> None:
+        send = partial(self._exchange_alone, lease, token, outcome, is_last=True)
+        with suppress(Unreadable):
+            await self._read(lease, retry_temporary(send))
+
     async def release(self, lease: Lease, outcome: Outcome) -> None:
         """See `JobSource.release`."""
         await release(self._queue, lease, outcome)
@@ -121,9 +150,10 @@ class ExchangeSource(JobSource[T]):
         return None if assignment is None else HeldJob(*assignment)
 
     async def _exchange_alone(
-        self, lease: Lease, token: int, outcome: Outcome
+        self, lease: Lease, token: int, outcome: Outcome, *, is_last: bool = False
     ) -> Assignment[T] | None:
-        [job] = await self._exchange([(lease, token)], outcome, goes_on=not self._stop.is_set)
+        goes_on = not is_last and not self._stop.is_set
+        [job] = await self._exchange([(lease, token)], outcome, goes_on=goes_on)
         return job
 
     def _exchange_in_batch(self, lease: Lease, token: int) -> Awaitable[Assignment[T] | None]:
@@ -173,6 +203,15 @@ async def read_held(queue: 'Queue[T]', lease: Lease) -> HeldJob[T] | None:
 
 async def release(queue: 'Queue[T]', lease: Lease, outcome: Outcome) -> None:
     """End whatever delivery a lease has. The lease must end afterwards."""
+    if isinstance(outcome, Postponement):
+        postpone = partial(queue.consensual_postpone, lease, outcome.error, outcome.retry)
+        try:
+            await retry_temporary(postpone)
+        except UnknownAction:
+            logger.warning('until protocol version 5 is active, attempts count at the quota, too')
+            outcome = Outcome('failed', error=outcome.error, retry=outcome.retry)
+        else:
+            return
     await retry_temporary(partial(queue.consensual_release, lease, outcome))
 
 

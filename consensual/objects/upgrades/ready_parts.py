@@ -98,6 +98,18 @@ NAMES: dict[int, dict[str, str]] = {
         'Queue.consensual_sweep': 'after retries',
         'Queue.configure': 'max_size max_attempts retry_delay',
     },
+    5: {
+        'Tally': 'count size unsized',
+        'Tallies': 'jobs failed',
+        'Results': 'kept by_age by_expiry timer_at dropped dropped_at',
+        'Queue': (
+            'consensual_results consensual_tallies consensual_expire_results consensual_postpone '
+            'consensual_acquit'
+        ),
+        'Queue.consensual_expire_results': '',
+        'Queue.consensual_postpone': 'lease error retry',
+        'Queue.consensual_acquit': 'id',
+    },
 }
 """By protocol version: the fields and commands of each class, and the parameters of each command.
 

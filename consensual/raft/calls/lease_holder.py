@@ -162,6 +162,7 @@ class LeaseHolder:
         self._timer: Timer | None = None  # for the next renewal or deadline; None without groups
         self._renewals: dict[Task[None], None] = {}  # in order, so that simulations repeat
         self._is_reusable: dict[int, bool] = {}  # for the lease of each block; see `reuse`
+        self._reports: dict[int, Task[None]] = {}  # by lease; see `end_after`
         # Blocks that have ended without an error, and that no other has followed yet: when they
         # ended, and the length of their loops so far.
         self._left: list[tuple[float, int]] = []
@@ -180,6 +181,13 @@ class LeaseHolder:
         """Let another block have this lease after its own; see `Handle.reuse_lease`."""
         if lease in self._is_reusable:
             self._is_reusable[lease] = True
+
+    def end_after(self, lease: int, report: Coroutine[Any, Any, None]) -> Task[None]:
+        """Start work that the release of a lease must not overtake; see `end_lease_after`."""
+        self._is_reusable.pop(lease, None)
+        task = self._reports[lease] = self.start(report)
+        task.add_done_callback(lambda _: self._reports.pop(lease, None))
+        return task
 
     async def end_spares(self) -> None:
         """End the spare leases, because the node or client is about to stop."""
@@ -435,6 +443,8 @@ class LeaseHolder:
         """
 
         async def send() -> None:
+            if lease in self._reports:
+                await wait([self._reports[lease]])
             request = {'group': group.name, 'lease': lease}
             await self._execute(END_LEASE, request, timeout=COMMAND_TIMEOUT)
 

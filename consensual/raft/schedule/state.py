@@ -27,6 +27,7 @@ from msgspec import Raw, Struct, json
 from consensual.raft.built_in import MAX_LEASES
 from consensual.raft.chunks import SIZE as RECORDS_IN_LINE
 from consensual.raft.errors import Overloaded
+from consensual.raft.overview import Problem
 from consensual.raft.sorted_keys import SortedKeys
 
 MAX_TIMERS = 1 << 20
@@ -34,6 +35,9 @@ MAX_TIMERS = 1 << 20
 
 MAX_TIMERS_SIZE = 1 << 27
 """Maximum number of characters in the keys, command names and parameters of all timers."""
+
+NEARLY_FULL = 0.8
+"""The share of each of these limits from which timers are short."""
 
 LINE_SIZE = 1 << 18
 """Bytes after which a line of a snapshot ends."""
@@ -124,7 +128,7 @@ _decode_records = json.Decoder(list[StoredRecord]).decode
 class Schedule:
     """The timers and leases on one node. No method scans them, except for `lines`.
 
-    Outside of this package, use only the properties and the `has_…` methods.
+    Outside of this package, use only the properties, `inspect`, and the `has_…` methods.
 
     downtime: see `Context.downtime`. The applier adds to it.
     """
@@ -189,6 +193,17 @@ class Schedule:
     def has_lease(self, lease: int) -> bool:
         """Return whether a lease was opened and has not ended."""
         return lease in self._groups_by_lease
+
+    def inspect(self) -> Iterator[Problem]:
+        """Yield a problem if the timers are near one of their limits."""
+        share = max(self._timer_count / MAX_TIMERS, self._timers_size / MAX_TIMERS_SIZE)
+        if share >= NEARLY_FULL:
+            yield Problem(
+                'timers',
+                f'Timers use at least {NEARLY_FULL:.0%} of their limit. At the limit, new delays '
+                'are refused, and queues retry jobs without a pause.',
+                'Delay fewer jobs, cancel timers, and keep large values out of their arguments.',
+            )
 
     def count_due(self, time: float, limit: int) -> int:
         """Return how many timers and leases are due at that time, but at most `limit`."""

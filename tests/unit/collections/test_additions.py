@@ -19,7 +19,7 @@ from tests.unit.objects.clusters import one_node, use_protocol
 def names_in_code():
     found = {}
     for info in iter_modules(collections.__path__, PACKAGE):
-        if info.name == f'{PACKAGE}worker':  # nothing of it is stored
+        if info.name in (f'{PACKAGE}waiting', f'{PACKAGE}worker'):  # nothing of them is stored
             continue
         for name, cls in vars(import_module(info.name)).items():
             if not isinstance(cls, type) or cls.__module__ != info.name:

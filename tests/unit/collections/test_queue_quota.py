@@ -37,6 +37,7 @@ async def test_reference_lists_the_metrics_of_a_queue() -> None:
     """Another test finds those of the alerts there."""
     page = (Path(__file__).parents[3] / 'docs/reference/metrics.md').read_text(encoding='utf-8')
     async with one_node(Queue[str]()) as cluster:
+        await cluster.state.cancel(await cluster.state.put('kept', keep=600))
         text = PrometheusCollector(cluster.node).text().decode()
     pattern = re.compile(r'consensual_part_\w+')
     assert {*pattern.findall(text)} == {*pattern.findall(page)}
