@@ -59,8 +59,10 @@ class Shop:
 @asynccontextmanager
 async def open_shop(data=None):
     url = 'memory://a'
-    options = {'data': data, 'quota': QUOTA, 'timeout': 2, 'heartbeat': 10}
-    async with Cluster(url, peers=[url], state=Shop(), **options) as cluster:
+    options = {'timeout': 2, 'heartbeat': 10} if data is None else {}  # files need real time
+    async with Cluster(
+        url, peers=[url], state=Shop(), data=data, quota=QUOTA, **options
+    ) as cluster:
         await until(lambda: Gauge('quota_bytes', QUOTA) in cluster.node.inspect())
         yield cluster.state, cluster.node
 
