@@ -140,7 +140,7 @@ class Model(Converted):
     def parse(self, text: Text, rules: Rules) -> Any:
         """See `Form.parse`."""
         if rules.purpose.is_migrating:
-            text = self._update_flags(text)
+            return self._parse_migrated(text, rules)
         stored = self.stored.read(text, rules)
         if (
             rules.purpose.is_untyped and stored.model__set is None
@@ -151,12 +151,18 @@ class Model(Converted):
                 stored = replace(stored, **self._convert_defaults(stored, names))
         return self.load(stored)
 
-    def _update_flags(self, text: Text) -> bytes:
-        """Return a text whose "$set" names its present fields. One that was added counts as set."""
+    def _parse_migrated(self, text: Text, rules: Rules) -> Any:
+        """Like `parse`, although "$set" may name a field that was renamed or dropped.
+
+        Its new name is unknown. So each field that differs from its default then counts as set.
+        """
         fields = split(split_object, text)
-        old = split(split_object, fields.get('$set', b'{}'))
-        flags = {name: old.get(name, True) for name in self.cls.model_fields if name in fields}
-        return encode({**fields, '$set': flags})
+        flagged = split(split_object, fields.pop('$set', b'{}')).keys()
+        if flagged <= self.cls.model_fields.keys():
+            return self.load(self.stored.read(text, rules))
+        model = self.load(self.stored.read(encode(fields), rules))
+        model.model_fields_set.update(flagged & self.cls.model_fields.keys())
+        return model
 
     def _convert_defaults(self, stored: Any, given: Container[str]) -> dict[str, object]:
         """Return the defaults that `validate_default` turns into values of their annotations."""
