@@ -25,6 +25,7 @@ This class has the settings, the stored fields and the calls. The rest is in the
     room         `max_size` and the quota
     results      what `put(keep=…)` keeps
     inspection   queries and metrics
+    migration    what follows `migrate_backup`
     legacy       earlier protocol versions
     waiting      `wait`, in the caller's process
     worker       `work` and `take`, in the caller's process
@@ -43,7 +44,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 from consensual import (
     Lease,
@@ -51,6 +52,7 @@ from consensual import (
     Problem,
     QuotaUsage,
     Table,
+    after_migration,
     at_caller,
     command,
     direct,
@@ -58,7 +60,15 @@ from consensual import (
     on_lease_end,
     query,
 )
-from consensual.collections import deliveries, inspection, legacy, lifecycle, results, room
+from consensual.collections import (
+    deliveries,
+    inspection,
+    legacy,
+    lifecycle,
+    migration,
+    results,
+    room,
+)
 from consensual.collections.deliveries import exchange
 from consensual.collections.jobs import (
     Assignment,
@@ -325,6 +335,14 @@ class Queue(Generic[T]):
     def consensual_measure(self, now: float) -> Iterator[Metric | Table | Problem]:
         """Yield what Prometheus and the dashboard show."""
         return inspection.measure(self, now)
+
+    @after_migration
+    def consensual_reconcile(self, timers: list[dict[str, Any]]) -> None:
+        """Adapt the indexes and sizes to the jobs that `migrate_backup` has converted."""
+        migration.forget_deleted(self)
+        if type(self)._offer is Queue._offer:  # noqa: SLF001 - else jobs may wait in other places
+            migration.check_progress(self, timers)
+        migration.count_anew(self)
 
     # What the methods with `at_caller` send to the nodes.
 

@@ -72,7 +72,7 @@ def admit(queue: 'Queue[T]') -> None:
         return
     drift = _find_drift(queue)
     if drift and drift * RECOUNT_RATIO >= len(queue.jobs) + len(queue.failed):
-        _recount(queue)
+        recount(queue)
     quota = quota_of(queue)
     if quota is None or quota.used < quota.limit:
         return
@@ -175,19 +175,20 @@ def correct_sums(quota: SharedQuota) -> None:
     """Recount each queue that has drifted. Only a command may do that."""
     for queue in find_queues(quota):
         if _find_drift(queue):
-            _recount(queue)
+            recount(queue)
 
 
-def _recount(queue: 'Queue[T]') -> None:
+def recount(queue: 'Queue[T]') -> None:
+    """Store the sums of the sizes that jobs and results have."""
     tallies, results = _add_up(queue)
     size = tallies.jobs.size + tallies.failed.size + results
     if size != queue.consensual_size:
-        _forget_removed(queue)
+        forget_removed(queue)
     queue.consensual_tallies = tallies
     queue.consensual_size = size
 
 
-def _forget_removed(queue: 'Queue[T]') -> None:
+def forget_removed(queue: 'Queue[T]') -> None:
     """Free what the ledger has of jobs that are gone, because it no longer counts."""
     ledger = queue.consensual_ledger
     jobs = queue.jobs

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from consensual.objects.cluster import Cluster
     from consensual.objects.codec.conversions import Conversion, register_type
     from consensual.objects.decorators import (
+        after_migration,
         at_caller,
         cluster_of,
         command,
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
         query,
         with_timeout,
     )
+    from consensual.objects.migration import migrate_backup
     from consensual.objects.monitoring import metrics
     from consensual.objects.quota import QuotaUsage, estimate_size, within_quota
     from consensual.raft.overview import Metric, Table
@@ -50,6 +52,8 @@ else:
             'QuotaUsage': 'consensual.objects.quota',
             'estimate_size': 'consensual.objects.quota',
             'within_quota': 'consensual.objects.quota',
+            'after_migration': 'consensual.objects.decorators',
+            'migrate_backup': 'consensual.objects.migration',
         },
     )
 
@@ -73,4 +77,6 @@ __all__ = [
     'QuotaUsage',
     'estimate_size',
     'within_quota',
+    'after_migration',
+    'migrate_backup',
 ]

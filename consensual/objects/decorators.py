@@ -7,6 +7,7 @@ JSON.
 
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
+from inspect import iscoroutinefunction, isfunction
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 from consensual._handles.methods import ClusterHandle, prepare_method, target_of
@@ -25,6 +26,9 @@ S = TypeVar('S')
 P = ParamSpec('P')
 R = TypeVar('R')
 F = TypeVar('F', bound=Callable[..., Any])
+
+AFTER_MIGRATION = '_consensual_after_migration'
+"""The name of the attribute that marks a function with `after_migration`."""
 
 
 class _Decorator(Protocol):
@@ -155,6 +159,22 @@ def at_caller(method: Any = None, *, cleans_up: bool = False) -> Any:
     setattr(call, AT_CALLER, True)
     setattr(call, CLEANS_UP, cleans_up)
     return call
+
+
+def after_migration(method: F) -> F:
+    """Decorate a method `(self, timers)` that `migrate_backup` calls once the part has its data.
+
+    It can count a `QuotaUsage` anew by `estimate_size`, rebuild an index, or refuse the data by a
+    `ValueError`. It is no command, so it has no `context`. `timers` are copies of those for the
+    part's commands, as `convert` has left them, but without the part's path in `command`.
+    """
+    if not isfunction(method) or iscoroutinefunction(method) or hasattr(method, MARK):
+        raise TypeError(
+            f'@after_migration needs a plain method, not {method!r}: remove `async` and other '
+            'decorators'
+        )
+    setattr(method, AFTER_MIGRATION, True)
+    return method
 
 
 def cluster_of(instance: object) -> ClusterHandle:

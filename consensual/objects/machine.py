@@ -132,6 +132,11 @@ class MethodMachine:
         )
 
     @property
+    def components(self) -> Mapping[str, Attributes]:
+        """The components of the state, by their prefixes."""
+        return self._attributes
+
+    @property
     def has_own_snapshots(self) -> bool:
         """Whether a part is stored by its own `snapshot`."""
         return any(attributes.is_own for attributes in self._attributes.values())

@@ -1,14 +1,14 @@
 """`metrics`: how a part publishes figures, tables and problems for operators."""
 
 from collections.abc import Callable, Iterable, Iterator
-from inspect import getattr_static, iscoroutinefunction, isfunction
+from inspect import iscoroutinefunction, isfunction
 from itertools import islice
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from consensual._host.logs import describe_error, escape
-from consensual._parts import MARK, class_of
+from consensual._parts import MARK
 from consensual.objects.parts import ReplicatedPart
 from consensual.raft import Problem
 from consensual.raft.overview import Metric, Table
@@ -44,7 +44,7 @@ class Monitor:
     """Calls the methods with `@metrics` of all parts."""
 
     def __init__(self, parts: Iterable[ReplicatedPart]) -> None:
-        self._methods = [(part, each) for part in parts for each in _find_methods(part)]
+        self._methods = [(part, each) for part in parts for each in part.find_marked(_METRICS)]
 
     def measure(self, now: float) -> list[Finding]:
         """Return what the methods yield, with the path of their part; see `MachineHooks`."""
@@ -58,12 +58,6 @@ class Monitor:
                 text = f'The metrics of {name} have failed: {reason}.'
                 found.append(Problem('check', text, 'Correct that method.'))
         return found
-
-
-def _find_methods(part: ReplicatedPart) -> list[Callable[[Any, float], Iterable[Finding]]]:
-    cls = class_of(part.type)
-    values = (getattr_static(cls, name, None) for name in dir(cls))
-    return [each for each in values if isfunction(each) and hasattr(each, _METRICS)]
 
 
 def _check_all(

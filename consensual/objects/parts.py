@@ -1,6 +1,7 @@
 """`ReplicatedPart`: connects an object with decorated methods to the cluster that runs them."""
 
 import inspect
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
@@ -76,7 +77,17 @@ class ReplicatedPart:
                 'one stopped: create an object for each'
             )
         self.caller, self.proxy, self._was_connected = caller, None, True
+        self.register()
+
+    def register(self) -> None:
+        """Let `find` return this part for its object, and not one of an earlier machine."""
         _parts[id(self.registered)] = self
+
+    def find_marked(self, mark: str) -> list[Callable[..., Any]]:
+        """Return the plain methods to which a decorator has given that attribute."""
+        cls = class_of(self.type)
+        values = (inspect.getattr_static(cls, name, None) for name in dir(cls))
+        return [each for each in values if inspect.isfunction(each) and hasattr(each, mark)]
 
     def disconnect(self) -> None:
         """From now on, the decorated methods raise `NodeStopped`, as before `connect`."""

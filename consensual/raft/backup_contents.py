@@ -9,11 +9,12 @@ from msgspec import MsgspecError
 from msgspec.structs import replace
 
 from consensual.raft.core.effects import Stored
+from consensual.raft.core.sessions import Sessions
 from consensual.raft.core.snapshot_data import chunks_of
 from consensual.raft.core.versions import Program, extend, protocol_version_of
 from consensual.raft.driver.apply import snapshot_codec
 from consensual.raft.errors import InvalidParameters, StorageCorrupted
-from consensual.raft.handlers import describe
+from consensual.raft.handlers import Outcome, describe
 from consensual.raft.interfaces import StateMachine
 
 
@@ -43,8 +44,8 @@ class BackupContents:
         self.schedule = decoded.schedule
         self.protocol_version = protocol_version_of(self._snapshot.configuration.program)
         # No call is retried in another cluster. But `Sessions.batched` counts for indexes.
-        self._sessions = decoded.sessions
-        self._sessions.by_id.clear()
+        self._sessions = Sessions[Outcome]()
+        self._sessions.batched = decoded.sessions.batched
 
     def find_first_version(self, machine: StateMachine, changes: Collection[str]) -> Program:
         """Return what a new cluster of this machine activates, in the backup's environment."""

@@ -1,0 +1,85 @@
+"""Puts a `Queue` in order after `migrate_backup`, which may have edited or deleted its contents."""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from math import inf
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from consensual import estimate_size
+from consensual.collections import room
+from consensual.collections.jobs import Job, Ledger, Results
+
+if TYPE_CHECKING:
+    from consensual.collections.queue import Queue
+
+T = TypeVar('T')
+
+
+def forget_deleted(queue: 'Queue[T]') -> None:
+    """Remove all that refers to a job or a result that is gone."""
+    jobs = queue.jobs
+    queue.ready = _prune(queue.ready, jobs)
+    queue.delayed = {number: until for number, until in queue.delayed.items() if number in jobs}
+    for held in queue.taken.values():
+        for number in [each for each in held if each not in jobs]:
+            del held[number]
+    room.forget_removed(queue)
+    results = queue.consensual_results
+    results.by_age = _prune(results.by_age, results.kept)
+    results.by_expiry = _prune(results.by_expiry, results.kept)
+
+
+def _prune(heap: list[tuple[T, int]], present: Mapping[int, object]) -> list[tuple[T, int]]:
+    return sorted((rank, number) for rank, number in heap if number in present)  # a heap, too
+
+
+def check_progress(queue: 'Queue[T]', timers: Iterable[Mapping[str, Any]]) -> None:
+    """Raise `ValueError` if a job would never be delivered, or a result would never expire."""
+    placed = {number for _, number in queue.ready}.union(queue.delayed, *queue.taken.values())
+    if unplaced := queue.jobs.keys() - placed:
+        raise ValueError(
+            f'the job {min(unplaced)} is not ready, delayed or taken: only edit or delete jobs, '
+            'and call put() or retry_failed() in the new cluster'
+        )
+    latest: dict[tuple[str, object], float] = {}  # a timer that comes too early does nothing
+    for timer in timers:
+        if timer['command'] in ('end_delay', 'consensual_expire', 'consensual_expire_results'):
+            call = timer['command'], timer['arguments'].get('id')
+            latest[call] = max(timer['time'], latest.get(call, -inf))
+    advice = 'keep the timers of a queue, and change only the path in their commands'
+    for number, until in queue.delayed.items():
+        if latest.get(('end_delay', number), -inf) < until:
+            raise ValueError(f'the job {number} would stay delayed for ever: {advice}')
+    for number, kept in queue.consensual_ledger.kept.items():
+        if latest.get(('consensual_expire', number), -inf) < kept.until:
+            raise ValueError(f'the result of the job {number} would never expire: {advice}')
+    if ('consensual_expire_results', None) not in latest:
+        results = queue.consensual_results
+        if results.kept and results.timer_at is not None:
+            raise ValueError(f'the kept results would never expire: {advice}')
+        results.timer_at = None
+
+
+def count_anew(queue: 'Queue[T]') -> None:
+    """Estimate the size of each job and result in its present form."""
+    for number, job in (queue.jobs | queue.failed).items():
+        job.size = _estimate(queue, number, job)
+    for number, kept in queue.consensual_results.kept.items():
+        alone = {number: replace(kept, size=0)}
+        kept.size = estimate_size(queue, consensual_results=Results(alone))
+    for number, kept in queue.consensual_ledger.kept.items():
+        alone = {number: replace(kept, size=0)}
+        kept.size = estimate_size(queue, consensual_ledger=Ledger(kept=alone))
+    room.recount(queue)
+
+
+def _estimate(queue: 'Queue[T]', number: int, job: Job[T]) -> int:
+    """Return what the steps in `lifecycle` would have charged for a job."""
+    size = estimate_size(queue, jobs={number: Job(job.item, job.priority)})
+    if number in queue.delayed:
+        size += room.TIMER_SIZE
+    notes = queue.consensual_ledger.notes.get(number)
+    if notes is not None:
+        key = notes.key or ''
+        size += room.NOTES_SIZE + 2 * len(key.encode()) + len(notes.error.encode())
+    return size

@@ -1,0 +1,267 @@
+"""`migrate_backup`: converts a backup for a class that does not contain the old one.
+
+Two checks keep data from vanishing. The codec refuses a field that its class lacks; see
+`Rules.migrating`. Then the new state is written, and must have all that went in. That finds items
+of a set that have become equal, and what a user's `restore` or conversion has skipped.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator
+from decimal import localcontext
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec import json
+
+from consensual.objects.codec.codec import Copier
+from consensual.objects.codec.forms import ENCODING_ERRORS, step_to
+from consensual.objects.codec.inspection import attributes_of
+from consensual.objects.codec.rules import CURRENT
+from consensual.objects.decimal_context import context_of
+from consensual.objects.decorators import AFTER_MIGRATION
+from consensual.objects.machine import ObjectMachine
+from consensual.objects.parts import ReplicatedPart
+from consensual.objects.stored_form import (
+    OWN_SNAPSHOT,
+    JsonObject,
+    StoredTimer,
+    is_object,
+    read_attributes,
+    take_timers,
+)
+from consensual.raft import RELEASE, parameters
+from consensual.raft.backup_contents import BackupContents
+from consensual.raft.chunks import join
+from consensual.raft.errors import InvalidParameters
+from consensual.raft.schedule.state import Schedule
+from consensual.raft.schema.types import MARKS
+
+Convert = Callable[[dict[str, Any], list[dict[str, Any]]], object]
+
+FIRST_PROTOCOL = 4
+"""Earlier protocol versions wrote values by other rules, which need the old class to be read."""
+
+NOT_DATA = MARKS, '$set'
+"""Keys of a record that describe its fields. They are written anew."""
+
+
+def migrate_backup(
+    source: str | Path,
+    target: str | Path,
+    *,
+    state: object,
+    convert: Convert | None = None,
+    changes: Collection[str] = (),
+    retired: Collection[str] = (),
+    replace: bool = False,
+) -> None:
+    """Write a backup for a class that renames, retypes or drops what the old class has stored.
+
+    Start a new cluster from it with `restore=`. Locks, leases, the quota and the clock are kept,
+    and fencing tokens and job ids go on rising. This blocks, and has the whole state in memory.
+
+    source: a file from `consensual backup`. It is not changed.
+    target: the file to write.
+    state: a new object of the new class. It has the converted data afterwards. An attribute that
+        the data lack keeps the value that it has in this object.
+    convert: a function `(state, timers)` that edits both in place, as `consensual state` prints
+        them. It runs once, so it need not be deterministic. Validators do not check its values.
+    changes, retired: the feature flags that the new version still passes to `Cluster`. All others
+        are dropped.
+    replace: replace `target` if it exists.
+
+    Raises `ValueError` with the place if data do not fit to the new class, or if it would lose any.
+    Raises `StorageError` if a file cannot be read or written. Nothing is written after an error.
+    """
+    from consensual.storage import backup as files  # noqa: PLC0415 - needs SQLite
+
+    source = Path(source)
+    target = Path(target)
+    if source.resolve() == target.resolve():
+        raise ValueError(f'{source} is the way back, so it must stay: choose another target')
+    if isinstance(changes, str) or isinstance(retired, str):
+        raise InvalidParameters("changes and retired are lists of names, such as ['cents']")
+    _check_unused(state)
+    files.check_writable(target, replace=replace)
+    contents = BackupContents(files.read_backup(source))
+    _check_convertible(contents, source)
+    machine = ObjectMachine(state)
+    version = contents.find_first_version(machine, [*changes, *retired])
+    machine.use(version, is_restoring=True)
+
+    attributes = read_attributes(contents)
+    timers = take_timers(contents)
+    if convert is not None:
+        _run(convert, attributes, timers)
+    with localcontext(context_of(version.environment)):
+        _load_attributes(machine, _copy(attributes, 'state'))
+        loaded = _load_timers(machine, _copy(timers, 'timers'), contents.schedule)
+        _run_hooks(machine, loaded)
+    machine.locks.restore(contents.state['locks'])
+    machine.quota.set_limit(contents.state.get('quota'))
+    machine.has_initial_state = True
+    files.write_backup(target, contents.encode(machine.view(), version), replace=replace)
+
+
+def _check_unused(state: object) -> None:
+    # A mere holder of parts is no part itself.
+    parts = map(ReplicatedPart.find, [state, *attributes_of(state).values()])
+    if any(part is not None and part.caller is not None for part in parts):
+        raise ValueError('the state belongs to a running Cluster: pass a new object')
+
+
+def _check_convertible(contents: BackupContents, source: Path) -> None:
+    if not is_object(contents):
+        raise ValueError(
+            f'{source} is not the backup of a replicated object: let restore() of its state '
+            'machine read the old form'
+        )
+    if not contents.state['has_initial_state']:
+        raise ValueError(f'{source} was made before its cluster was ready: make another backup')
+    made = f'{source} was made under protocol version {contents.protocol_version}'
+    if contents.protocol_version > RELEASE:
+        raise ValueError(f'{made}: convert it with the release of consensual that has made it')
+    if contents.protocol_version < FIRST_PROTOCOL:
+        raise ValueError(
+            f'{made}, so it cannot be converted yet. Restore it on one node with this release and '
+            'the old class, run `consensual upgrade` and `consensual backup`, and convert that file'
+        )
+
+
+def _run(convert: Convert, attributes: JsonObject, timers: list[JsonObject]) -> None:
+    before = json.encode([attributes, timers])
+    result = convert(attributes, timers)
+    # A result alone is no mistake: a lambda can return what it has popped.
+    if result is not None and json.decode(before) == [attributes, timers]:
+        raise ValueError(
+            f'convert has returned a {type(result).__name__}, and changed nothing: pass a plain '
+            'function that edits its arguments in place'
+        )
+
+
+def _copy(value: object, name: str) -> Any:
+    """Return a copy of JSON types. Raises `ValueError` for others: NaN would become null."""
+    try:
+        copy = json.decode(json.encode(value, enc_hook=repr))
+        if copy != value:
+            parameters.check_round_trip(value, copy, name)
+    except (InvalidParameters, *ENCODING_ERRORS) as error:
+        raise ValueError(f'convert must leave only JSON types in {name}: {error}') from error
+    return copy
+
+
+def _load_attributes(machine: ObjectMachine, attributes: JsonObject) -> None:
+    """Give the converted attributes to the object."""
+    given = {}
+    for prefix in machine.components:
+        if prefix and prefix[:-1] in attributes:
+            given[prefix] = attributes.pop(prefix[:-1])
+    if '' in machine.components:
+        given[''] = attributes[OWN_SNAPSHOT] if attributes.keys() == {OWN_SNAPSHOT} else attributes
+    else:
+        _check_kept(attributes, {}, 'state')
+    for prefix, value in given.items():
+        component = machine.components[prefix]
+        component.write(component.decode_migrated(value, _place_of(prefix)))
+    kept = join(machine.view()['parts'])
+    for prefix, value in given.items():
+        _check_kept(value, kept[prefix], _place_of(prefix))
+
+
+def _place_of(prefix: str) -> str:
+    return f'state.{prefix}'.removesuffix('.')
+
+
+def _load_timers(
+    machine: ObjectMachine, timers: list[JsonObject], schedule: Schedule
+) -> list[StoredTimer]:
+    """Add the converted timers to the schedule, and return them."""
+    paths = {'', *(part.path for part in machine.parts)}
+    packers = {
+        name: method.packer
+        for part in machine.parts
+        for name, method in part.methods.items()
+        if method.is_command
+    }
+
+    @cache
+    def find_reader(command: str) -> Copier[msgspec.Struct]:
+        if command not in packers:
+            raise ValueError(f'the new class has no command {command!r}: convert or delete it')
+        return Copier(packers[command].type, f'arguments of {command}')
+
+    loaded = []
+    for position, fields in enumerate(timers):
+        try:
+            timer = msgspec.convert(fields, StoredTimer)
+            reader = find_reader(timer.command)
+            arguments = reader.restore(json.encode(timer.arguments), CURRENT.migrating)
+            text = packers[timer.command].encode_for_timer(arguments, CURRENT)
+            _check_kept(timer.arguments, json.decode(text), 'arguments')
+            _check_key(timer, paths, schedule)
+        except ValueError as error:
+            raise ValueError(f'timers[{position}]: {error}') from error
+        schedule.set_timer(timer.time, timer.scoped_key, timer.command, text)
+        loaded.append(timer)
+    return loaded
+
+
+def _check_key(timer: StoredTimer, paths: Collection[str], schedule: Schedule) -> None:
+    if timer.set_by is not None and timer.set_by not in paths:
+        raise ValueError(f'the new class has no part {timer.set_by!r}: convert `set_by`')
+    if timer.scoped_key is not None and schedule.has_timer(timer.scoped_key):
+        raise ValueError(
+            f'it would replace an earlier timer with the key {timer.key!r}: change or delete one'
+        )
+
+
+def _run_hooks(machine: ObjectMachine, timers: list[StoredTimer]) -> None:
+    """Call the methods with `after_migration`, those of a part before those of its holder."""
+    for part in reversed(machine.parts):
+        part.register()  # for `estimate_size`, if a failed call had this object before
+        own = [
+            msgspec.structs.asdict(timer) | {'command': timer.command.removeprefix(part.prefix)}
+            for timer in timers
+            if timer.part == part.path
+        ]
+        for hook in part.find_marked(AFTER_MIGRATION):
+            try:
+                hook(part.instance, own)
+            except ValueError as error:
+                raise ValueError(f'{_place_of(part.prefix)}: {error}') from error
+
+
+def _check_kept(given: object, kept: object, place: str) -> None:
+    """Raise `ValueError` unless each key and item of `given` is in `kept`. Both are JSON types."""
+    if given == kept:
+        return
+    if isinstance(given, dict) and isinstance(kept, dict):
+        for key, item in given.items():
+            if key in NOT_DATA:
+                continue
+            if key not in kept:
+                raise _loss_of(place + step_to(key))
+            _check_kept(item, kept[key], place + step_to(key))
+        return
+    # Items are counted, and not paired, because a set is written in another order.
+    lost = Counter(_list_places(given, place)) - Counter(_list_places(kept, place))
+    if lost:
+        first = next(iter(lost))
+        raise _loss_of(f'{lost[first]} of {first}')
+
+
+def _list_places(value: object, place: str) -> Iterator[str]:
+    yield place
+    if isinstance(value, list):
+        for item in value:
+            yield from _list_places(item, f'{place}[…]')
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            if key not in NOT_DATA:
+                yield from _list_places(item, place + step_to(key))
+
+
+def _loss_of(place: str) -> ValueError:
+    return ValueError(f'the new class would lose {place}: convert or delete it')
