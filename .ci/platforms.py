@@ -1,6 +1,6 @@
 """Run tests on other builds of Python: `python .ci/platforms.py [STEP ...] [-- PYTEST ARGUMENTS]`.
 
-    newest          the first tier and the programs, on the newest Python
+    newest          the first tier and the programs, on the newest Python; prints `benchmarks cost`
     free-threaded   the tests with threads, on a Python without the GIL
     windows         the first tier and the programs, on Python for Windows under wine
 
@@ -19,7 +19,9 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
+import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -29,6 +31,7 @@ from environment import LOCK, ROOT
 from run_tests import SELECTIONS, plan_runs
 
 BUILD = ROOT / 'build'
+RELEASES = ROOT / 'tests' / 'integration' / 'releases' / 'releases.toml'
 NEWEST, FREE_THREADED = '3.15', '3.14'
 WINDOWS = '3.12'
 """The last version whose clock ticks only every 15.6 ms on Windows."""
@@ -140,7 +143,28 @@ def run_tests(python: Command, arguments: list[str], variables: dict[str, str] |
 def on_newest(arguments: list[str]) -> bool:
     """Run the step `newest`; return whether it has passed."""
     python = install_python(f'python-{NEWEST}', f'python={NEWEST}', 'pip') / 'bin' / 'python'
-    return install_packages(python) and run_tests([python], arguments, None)
+    if not install_packages(python):
+        return False
+    has_passed = run_tests([python], arguments, None)
+    if arguments:
+        return has_passed
+    return print_cost(python) and has_passed
+
+
+def print_cost(python: Path) -> bool:
+    """Print the cost of operations beside the last release; return whether it could be counted."""
+    releases = tomllib.loads(RELEASES.read_text(encoding='utf-8'))
+    *_, commit = (each['commit'] for each in releases.values() if each.get('commit'))
+    count = python, '-m', 'benchmarks', 'cost'
+    with tempfile.TemporaryDirectory() as folder:
+        archive = Path(folder, 'release.zip')
+        export = 'git', 'archive', '--output', archive, commit, 'consensual'
+        if shutil.which('git') is None or not run(export, quiet=True):
+            print(f'== cost; the last release, {commit}, is not in this checkout', flush=True)
+            return run(count)
+        shutil.unpack_archive(archive, folder)
+        print(f'== cost; "earlier" is the last release, {commit}', flush=True)
+        return run([*count, '--earlier', folder])
 
 
 def on_free_threaded(arguments: list[str]) -> bool:

@@ -5,6 +5,7 @@ import platform
 import sys
 
 from benchmarks import (
+    cost,
     crowds,
     durable,
     host,
@@ -22,6 +23,7 @@ from benchmarks import (
 )
 
 BENCHMARKS = {
+    'cost': cost,
     'crowds': crowds,
     'durable': durable,
     'machines': machines,
@@ -41,6 +43,8 @@ if len(sys.argv) < 2 or sys.argv[1] not in BENCHMARKS:
     lines = [(module.__doc__ or '').partition('\n')[0] for module in BENCHMARKS.values()]
     sys.exit('\n'.join(['usage: python -m benchmarks NAME [--help] [options]', '', *lines]))
 print(f'{host.describe_python()}, {os.cpu_count()} cores of {platform.machine()}.')
+if sys.argv[1] == 'cost':  # other programs do not change a count
+    sys.exit(cost.main(sys.argv[2:]))
 with host.reporting_other_load():
     status = BENCHMARKS[sys.argv[1]].main(sys.argv[2:])
 sys.exit(status)

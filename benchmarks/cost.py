@@ -1,0 +1,127 @@
+"""cost: the bytecodes, commands and messages of one operation, beside another checkout.
+
+Three nodes without files and a `Client` share one process, in virtual time. So the counts do not
+depend on the machine's speed or load. They do depend on the version of Python, which must be 3.12
+or later. Work in C is not counted: confirm a gain with `--cpu`.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+from benchmarks.tables import format_values
+from benchmarks.workers import ROOT, command_of
+
+
+class Load(NamedTuple):
+    """So many callers repeat an operation of `workers.cost_cluster`, so many times in all."""
+
+    title: str
+    operation: str
+    callers: int
+    times: int
+
+
+LOADS = {
+    'lone': Load('a lone command', 'add', 1, 50),
+    'add': Load('a command, one of 256', 'add', 256, 2048),
+    'put': Load('`put`', 'put', 256, 2048),
+    'key': Load('`put(key=)`', 'key', 256, 2048),
+    'work': Load('a job in `work`', 'work', 256, 2048),
+    'result': Load('a job with a result', 'result', 256, 1024),
+}
+FORMATS = {'bytecodes': ',.0f', 'commands': '.2f', 'messages': '.2f'}
+
+TIMED_LENGTH = 4
+"""A run for the CPU time is so many times as long as one for the counts."""
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the benchmark and print tables; return the exit status."""
+    options = parse(arguments)
+    loads = [LOADS[name] for name in options.only]
+    if options.cpu:
+        print_times(loads, options.earlier, options.cpu)
+    else:
+        print_counts(loads, options.earlier, options.profile)
+    return 0
+
+
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog='python -m benchmarks cost', description=__doc__)
+    add = parser.add_argument
+    add('--earlier', type=Path, help='a checkout to compare with, of protocol version 4 or later')
+    add('--only', nargs='+', choices=LOADS, default=[*LOADS])
+    add('--profile', type=int, default=0, metavar='N', help='also list the N costliest functions')
+    add('--cpu', type=int, default=0, metavar='N', help='compare CPU time instead, in N pairs')
+    options = parser.parse_args(arguments)
+    if sys.version_info < (3, 12):
+        parser.error('counting bytecodes needs Python 3.12 or later')
+    if options.earlier is not None and not (options.earlier / 'consensual').is_dir():
+        parser.error(f'{options.earlier} is not a checkout: it has no directory consensual')
+    if options.cpu and options.earlier is None:
+        parser.error('--cpu compares two checkouts: add --earlier')
+    return options
+
+
+def measure(load: Load, checkout: Path, meter: str = 'counts') -> dict[str, Any]:
+    """Return the figures of one operation, from a new process with that checkout's library."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, 'consensual').symlink_to(checkout.resolve() / 'consensual')
+        paths = os.pathsep.join([folder, str(ROOT)])
+        output = subprocess.check_output(
+            command_of('cost_cluster', meter, load.operation, load.callers, load.times),
+            cwd=folder,
+            env=os.environ | {'PYTHONPATH': paths, 'PYTHONHASHSEED': '0'},
+            timeout=300,
+        )
+    return json.loads(output)
+
+
+def print_counts(loads: list[Load], earlier: Path | None, functions: int) -> None:
+    headings = [*FORMATS]
+    if earlier is not None:
+        headings += [*(f'earlier {name}' for name in FORMATS), 'bytecodes / earlier']
+    print(f'\n| operation | {" | ".join(headings)} |\n|---|' + '---:|' * len(headings))
+    profiles = {}
+    for load in loads:
+        now = measure(load, ROOT)
+        profiles[load.title] = now['functions']
+        cells = format_counts(now)
+        if earlier is not None:
+            before = measure(load, earlier)
+            cells += format_counts(before)
+            cells.append(f'{100 * now["bytecodes"] / before["bytecodes"]:.0f} %')
+        print(f'| {load.title} | {" | ".join(cells)} |', flush=True)
+    if not functions:
+        return
+    for title, profile in profiles.items():
+        print(f'\n| {title} | bytecodes | calls |\n|---|---:|---:|')
+        for name, bytecodes, calls in profile[:functions]:
+            print(f'| `{name}` | {bytecodes:,.0f} | {calls:.1f} |')
+
+
+def format_counts(counts: dict[str, Any]) -> list[str]:
+    return [format(counts[name], style) for name, style in FORMATS.items()]
+
+
+def print_times(loads: list[Load], earlier: Path, pairs: int) -> None:
+    print('\n| operation | CPU time, µs | earlier | ratio in each pair |\n|---|---:|---:|---:|')
+    for load in loads:
+        longer = load._replace(times=TIMED_LENGTH * load.times)
+        now: list[float] = []
+        before: list[float] = []
+        turns = [(ROOT, now), (earlier, before)]
+        for _ in range(pairs):
+            for checkout, times in turns:
+                times.append(measure(longer, checkout, 'time')['microseconds'])
+            turns.reverse()
+        ratios = format_values([new / old for new, old in zip(now, before, strict=True)])
+        print(f'| {load.title} | {median(now):.0f} | {median(before):.0f} | {ratios} |', flush=True)

@@ -1,0 +1,143 @@
+"""Worker: one load on three nodes and a `Client`. Arguments: counts|time OPERATION CALLERS TIMES.
+
+It uses only the public API, so that it also runs with the library of another checkout.
+"""
+
+# ruff: noqa: E402 - the clocks are replaced before the library is imported
+import asyncio
+import json
+import logging
+import sys
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, AsyncExitStack, contextmanager
+from dataclasses import dataclass, field
+from itertools import count
+from math import inf
+
+from benchmarks.workers import cost_meters
+
+LOOP = cost_meters.VirtualLoop()
+cost_meters.replace_clocks_and_seeds(LOOP)
+
+from benchmarks.processes import free_port
+from consensual import Client, Cluster, command, prepare
+from consensual.collections import Queue
+
+METERS = {'counts': cost_meters.counting, 'time': cost_meters.timing}
+ITEM = 'x' * 100
+
+SETTLING_TIME = 8
+"""Virtual seconds in which a new cluster activates its schema and sets its quota."""
+
+
+@dataclass
+class State:
+    jobs: Queue[str] = field(default_factory=Queue)
+    total: int = 0
+
+    @command
+    def add(self, amount: int) -> int:
+        self.total += amount
+        return self.total
+
+
+@dataclass
+class Loads:
+    """Has a method for each operation. Each warms up before it enters `meter`."""
+
+    client: Client
+    state: State
+    callers: int
+    times: int
+    meter: AbstractContextManager[None]
+
+    async def add(self) -> None:
+        await self._measure_calls(self.state.add)
+
+    async def put(self) -> None:
+        jobs = self.state.jobs
+        await self._measure_calls(lambda _: jobs.put(ITEM))
+
+    async def key(self) -> None:
+        jobs = self.state.jobs
+        keys = map(str, count())
+        await self._measure_calls(lambda _: jobs.put(ITEM, key=next(keys)))
+
+    async def work(self) -> None:
+        await self._measure_jobs(keep=0.0)
+
+    async def result(self) -> None:
+        await self._measure_jobs(keep=600.0)
+
+    async def _measure_calls(self, call: Callable[[int], Awaitable[object]]) -> None:
+        await self._repeat(call, self.callers + 3)
+        with self.meter:
+            await self._repeat(call, self.times)
+
+    async def _repeat(self, call: Callable[[int], Awaitable[object]], times: int) -> None:
+        tickets = iter(range(times))
+
+        async def run_caller() -> None:
+            for number in tickets:
+                await call(number)
+
+        await asyncio.gather(*(run_caller() for _ in range(self.callers)))
+
+    async def _measure_jobs(self, keep: float) -> None:
+        """Measure the middle of a backlog, where all slots of the worker are busy."""
+        put = prepare(self.state.jobs.put)
+        backlog = (put(ITEM, keep=keep) for _ in range(self.times + 8 * self.callers))
+        async for _ in self.client.execute_many(backlog):
+            pass
+        left = self.times + 6 * self.callers
+        is_warm = asyncio.Event()
+        is_done = asyncio.Event()
+
+        async def handle(_item: str) -> int:
+            nonlocal left
+            left -= 1
+            if left == self.times:
+                is_warm.set()
+            if not left:
+                is_done.set()
+            return 1
+
+        async with asyncio.TaskGroup() as group:
+            worker = group.create_task(self.state.jobs.work(handle, self.callers, ttl=1000))
+            await is_warm.wait()
+            with self.meter:
+                await is_done.wait()
+            worker.cancel()
+
+
+@contextmanager
+def reporting(meter: str, leader: Cluster, times: int) -> Iterator[None]:
+    """Print the figures of what happens within the context."""
+    figures: cost_meters.Figures = {}
+    before = leader.node.status.last_count
+    with METERS[meter](figures, times):
+        yield
+    figures['commands'] = (leader.node.status.last_count - before) / times
+    print(json.dumps(figures))
+    logging.disable(logging.WARNING)  # the nodes lose each other as they stop
+
+
+async def main(meter: str, operation: str, callers: int, times: int) -> None:
+    urls = sorted(f'http://127.0.0.1:{free_port()}' for _ in range(3))
+    options = {'data': None, 'verify_every': inf, 'heartbeat': 1, 'timeout': 100}
+    clusters = [Cluster(url, peers=urls, state=State(), **options) for url in urls]
+    async with AsyncExitStack() as stack:
+        await asyncio.gather(*map(stack.enter_async_context, clusters))
+        client = await stack.enter_async_context(Client(urls, timeout=100))
+        state = client.object(State)
+        await state.add(1)
+        await state.jobs.put(ITEM)
+        await asyncio.sleep(SETTLING_TIME)
+        leader = next(each for each in clusters if each.node.status.role == 'leader')
+        loads = Loads(client, state, callers, times, reporting(meter, leader, times))
+        await getattr(loads, operation)()
+
+
+if __name__ == '__main__':
+    with asyncio.Runner(loop_factory=lambda: LOOP) as runner:
+        runner.run(main(*sys.argv[1:3], *map(int, sys.argv[3:])))
