@@ -40,7 +40,7 @@ from benchmarks.network_systems import (
     ServeInline,
     Servers,
 )
-from benchmarks.tables import Figures, Target, describe_runs, format_values
+from benchmarks.tables import Figures, Ratio, describe_runs, format_values, print_ratios
 
 SYSTEMS = {
     system.__name__: system
@@ -70,23 +70,22 @@ ROWS = [
 ]
 
 
-def against_etcd(name: str, row: Row, goal: float, aim: float) -> Target:
-    """Return the target for the latency of a single writer, or else for the throughput."""
+def against_etcd(name: str, row: Row) -> Ratio:
+    """Return the ratio for the latency of a single writer, or else for the throughput."""
     is_latency = row.load == ONE_WRITER
     load, caller = WRITERS if row.load == BULK else row.load, HTTP if row.caller == HTTP else GRPC
-    figure, sign = (P50, '≤') if is_latency else (RATE, '≥')
-    return Target(name, figure, row, Row(load, Etcd, caller), sign, goal, aim)
+    return Ratio(name, P50 if is_latency else RATE, row, Row(load, Etcd, caller))
 
 
-TARGETS = (
-    against_etcd('1 writer by `Client`, p50', Row(ONE_WRITER, Serve, CLIENT), 1.2, 1),
-    against_etcd('the same with `--inline-writes`', Row(ONE_WRITER, ServeInline, CLIENT), 1.2, 1),
-    against_etcd('256 writers by `Client`', Row(WRITERS, Serve, CLIENT), 2.5, 3.5),
-    against_etcd('1 bulk call by `Client` (etcd: 256 writers)', Row(BULK, Serve, CLIENT), 4, 6),
-    against_etcd('256 linearizable readers by `Client`', Row(READERS, Serve, CLIENT), 6, 10),
-    against_etcd('256 writers by gRPC', Row(WRITERS, Serve, GRPC), 0.5, 1),
-    against_etcd('256 linearizable readers by gRPC', Row(READERS, Serve, GRPC), 0.4, 1),
-    against_etcd(BY_JSON_API.name, Row(BY_JSON_API, Serve, HTTP), 1.5, 2),
+RATIOS = (
+    against_etcd('1 writer by `Client`, p50', Row(ONE_WRITER, Serve, CLIENT)),
+    against_etcd('the same with `--inline-writes`', Row(ONE_WRITER, ServeInline, CLIENT)),
+    against_etcd('256 writers by `Client`', Row(WRITERS, Serve, CLIENT)),
+    against_etcd('1 bulk call by `Client` (etcd: 256 writers)', Row(BULK, Serve, CLIENT)),
+    against_etcd('256 linearizable readers by `Client`', Row(READERS, Serve, CLIENT)),
+    against_etcd('256 writers by gRPC', Row(WRITERS, Serve, GRPC)),
+    against_etcd('256 linearizable readers by gRPC', Row(READERS, Serve, GRPC)),
+    against_etcd(BY_JSON_API.name, Row(BY_JSON_API, Serve, HTTP)),
 )
 
 
@@ -110,7 +109,7 @@ def main(arguments: Sequence[str]) -> int:
         rows = [row for row in rows if (RATE, row) in figures]
         print_rows([row for row in rows if issubclass(row.system, Servers)], figures)
         print_rows([row for row in rows if not issubclass(row.system, Servers)], figures)
-        print_targets(figures)
+        print_ratios('as a multiple of etcd', RATIOS, figures)
         print_short_runs(rows, figures, options.seconds)
         if options.trials:
             fail_over([each for each in systems if each.can_fail_over], directory, options.trials)
@@ -202,14 +201,6 @@ def print_rows(rows: Sequence[Row], figures: Figures) -> None:
         values = [figures.get((figure, row)) for figure in (RATE, P50, P99)]
         cells = ' | '.join(format_values(each) if each else '' for each in values)
         print(f'| {row.load.name} | {row.system.name} | {row.caller} | {cells} |')
-
-
-def print_targets(figures: Figures) -> None:
-    print(
-        '\n| as a multiple of etcd | measured | to reach | aim | result |\n|---|---:|---:|---:|---|'
-    )
-    for target in TARGETS:
-        print(f'| {" | ".join(target.cells(figures))} |', flush=True)
 
 
 def print_short_runs(rows: Sequence[Row], figures: Figures, seconds: float) -> None:

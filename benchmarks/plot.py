@@ -15,6 +15,7 @@ PICTURE = Path(__file__).with_name('peers.svg')
 LOADS = '1 writer', '256 writers', '256 linearizable readers'
 FAILOVER = 'from killing the leader to the next write, s'
 JOBS = 'empty jobs per second'
+WHOLE_JOBS = 'whole jobs per second'
 OURS = 'serve', 'Cluster', 'consensual'
 
 WIDTH, LABEL_WIDTH, BAR_WIDTH, LINE = 500, 275, 160, 18
@@ -51,9 +52,11 @@ def find_panels(page: str) -> Iterator[Panel]:
         elif FAILOVER in headings:
             cells = {row['system']: row[FAILOVER] for row in rows}
             yield Panel('Seconds for a failover (shorter is better)', cells)
-        elif JOBS in headings:
-            for load in headings[1:]:
-                yield Panel(f'Jobs per second, {load}', {row[JOBS]: row[load] for row in rows})
+        elif headings[0] in (JOBS, WHOLE_JOBS):
+            title, *loads = headings
+            for load in loads:
+                cells = {row[title]: row[load] for row in rows}
+                yield Panel(f'{title.capitalize()}, {load}', cells)
 
 
 def draw_panel(panel: Panel, left: int, top: int) -> Iterator[str]:

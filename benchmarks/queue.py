@@ -4,6 +4,9 @@ Tasks of one process empty a backlog of jobs with 100 bytes. Each has one job at
 durably done before it starts the next. In the batch forms, as in `work`, one request finishes all
 jobs that are complete, and takes as many. A run counts only if each job came exactly once.
 
+A whole job includes its `put`: as many tasks first add the backlog, each one job at a time. In the
+batch forms, one request adds a job for each of them.
+
 The systems take turns, each time with new servers. One that is not installed is left out.
 """
 
@@ -14,23 +17,22 @@ import subprocess
 import sys
 import tempfile
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.host import file_system
 from benchmarks.queue_systems import SYSTEMS
-from benchmarks.tables import Figures, Target, describe_runs, format_values
+from benchmarks.tables import Figures, describe_runs, format_values
 from benchmarks.workers import ROOT
 
 OURS, EARLIER = 'consensual', 'earlier release'
-TAKE, WORK = f'{OURS}, take', f'{OURS}, work'
 TABLES = {
     'empty': 'empty jobs per second',
     'random': 'jobs of 0 to 10 ms per second',
+    'whole': 'whole jobs per second',
     'latency': 'ms from put to a waiting worker',
     'crowd': 'commands per job',
 }
-WORK_GOALS, TAKE_GOALS = {1: 0.4, 16: 1.5, 256: 4}, {1: 1.5, 16: 3, 256: 2}
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -56,10 +58,6 @@ def main(arguments: Sequence[str]) -> int:
     for part, title in TABLES.items():
         if part in tables:
             print_table(title, tables[part])
-    print('\n| | measured | to reach | result |\n|---|---:|---:|---|')
-    for target in list_targets(options.clients):
-        name, value, goal, _, result = target.cells(tables['empty'] | tables['crowd'])
-        print(f'| {name} | {value} | {goal} | {result} |')
     return 0
 
 
@@ -68,12 +66,12 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     add = parser.add_argument
     add('--runs', type=int, default=3, help='turns of each system; default 3')
     add('--seconds', type=float, default=0.8, help='aim for one measurement; default 0.8')
-    add('--workers', nargs='+', type=int, default=[*WORK_GOALS], help='default 1 16 256')
+    add('--workers', nargs='+', type=int, default=[1, 16, 256], help='default 1 16 256')
     add('--clients', type=int, default=400, help='waiting clients in the crowd; default 400')
     add('--samples', type=int, default=20, help='single jobs for latency and crowd; default 20')
     add('--systems', nargs='+', choices=SYSTEMS, default=[*SYSTEMS])
     add('--only', nargs='+', choices=TABLES, default=[*TABLES])
-    add('--earlier', type=Path, help='a checkout of an earlier release, to compare `take` with')
+    add('--earlier', type=Path, help='a checkout of an earlier release, to compare with')
     add('--directory', type=Path, default=tempfile.gettempdir(), help='for the files of servers')
     options = parser.parse_args(arguments)
     options.directory = options.directory.resolve()
@@ -106,15 +104,3 @@ def print_table(title: str, figures: Figures) -> None:
     print(f'\n| {title} | {" | ".join(loads)} |\n|---|' + '---:|' * len(loads))
     for form in dict.fromkeys(form for _, form in figures):
         print(f'| {form} | {" | ".join(format_values(figures[load, form]) for load in loads)} |')
-
-
-def list_targets(clients: int) -> Iterator[Target]:
-    for form, baseline, goals in (
-        (WORK, 'PostgreSQL, single', WORK_GOALS),
-        (TAKE, f'{EARLIER}, take', TAKE_GOALS),
-    ):
-        for workers, goal in goals.items():
-            load = f'workers: {workers}'
-            yield Target(f'{form} / {baseline}; {load}', load, form, baseline, '≥', goal)
-    for form in TAKE, WORK:
-        yield Target(f'commands per job of {form}', f'clients: {clients}', form, None, '≤', 6)

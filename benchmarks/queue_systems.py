@@ -10,6 +10,7 @@ import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from time import perf_counter
@@ -27,6 +28,9 @@ Handler = Callable[[str], Awaitable[object]]
 Drain = Callable[[int, int, Handler], Awaitable[float]]
 """Lets so many workers do so many jobs. Returns `perf_counter()` of when all were durably done."""
 
+Produce = Callable[[int, list[str]], Awaitable[None]]
+"""Lets so many producers add the items. Each has one job at a time that is not durable yet."""
+
 
 async def until(call: Callable[[], Awaitable[T]]) -> T:
     """Return the first true result of a call, which may fail while servers start."""
@@ -39,6 +43,19 @@ async def until(call: Callable[[], Awaitable[T]]) -> T:
             cause = error
         await asyncio.sleep(0.1)
     raise TimeoutError(f'{call} did not succeed within {TIMEOUT} s') from cause
+
+
+async def produce_singly(
+    add: Callable[[int, str], Awaitable[object]], producers: int, items: list[str]
+) -> None:
+    """A `Produce`, once `add` is bound. That takes the number of a producer, and an item."""
+    left = iter(items)
+
+    async def produce(producer: int) -> None:
+        for item in left:
+            await add(producer, item)
+
+    await asyncio.gather(*map(produce, range(producers)))
 
 
 def output_of(*command: object, user: str | None = None) -> str:
@@ -64,6 +81,12 @@ class System(ABC):
 
     @abstractmethod
     def list_forms(self) -> dict[str, Drain]: ...
+
+    @abstractmethod
+    def list_whole_forms(self) -> dict[str, tuple[Produce, Drain]]: ...
+
+    async def clear(self) -> None:  # noqa: B027 - most systems need nothing
+        """Remove what the finished jobs of an earlier measurement have left behind."""
 
     @abstractmethod
     async def fill(self, items: list[str]) -> None: ...
@@ -118,6 +141,17 @@ class Consensual(System):
             return {'take': self.drain_singly}
         return {'take': self.drain_singly, 'work': self.drain_by_work}
 
+    def list_whole_forms(self) -> dict[str, tuple[Produce, Drain]]:
+        plain = partial(produce_singly, lambda _, item: self.produced.put(item))
+        forms = {name: (plain, drain) for name, drain in self.list_forms().items()}
+        if 'work' in forms:
+            with_keys = partial(produce_singly, self.put_with_key)
+            forms['work, key and result'] = with_keys, self.drain_by_work
+        return forms
+
+    async def put_with_key(self, _producer: int, item: str) -> None:
+        await self.produced.put(item, key=item[-16:], keep=3600)
+
     async def fill(self, items: list[str]) -> None:
         async for _ in self.producer.execute_many(map(prepare(self.produced.put), items)):
             pass
@@ -135,12 +169,13 @@ class Consensual(System):
     async def drain_by_work(self, workers: int, count: int, handle: Handler) -> float:
         is_handled, stop = asyncio.Event(), asyncio.Event()
 
-        async def count_down(item: str) -> None:
+        async def count_down(item: str) -> int:
             nonlocal count
             await handle(item)
             count -= 1
             if not count:
                 is_handled.set()
+            return count  # sent only for a job with `keep`
 
         async with asyncio.TaskGroup() as group:
             group.create_task(self.jobs.work(count_down, concurrency=workers, stop=stop))
@@ -187,6 +222,23 @@ class Peer(System):
     def list_forms(self) -> dict[str, Drain]:
         return {'single': self.drain_singly, 'batches': self.drain_in_batches}
 
+    def list_whole_forms(self) -> dict[str, tuple[Produce, Drain]]:
+        return {
+            'single': (partial(produce_singly, self.add), self.drain_singly),
+            'batches': (self.produce_in_batches, self.drain_in_batches),
+        }
+
+    async def add(self, _producer: int, item: str) -> None:
+        """Like `put`, for one of many producers, while no worker waits."""
+        await self.put(item)
+
+    async def add_batch(self, items: list[str]) -> None:
+        await self.fill(items)
+
+    async def produce_in_batches(self, producers: int, items: list[str]) -> None:
+        for start in range(0, len(items), producers):
+            await self.add_batch(items[start : start + producers])
+
     async def drain_in_batches(self, workers: int, count: int, handle: Handler) -> float:
         finished, running, done = asyncio.Queue[Any](), 0, []
 
@@ -222,7 +274,8 @@ class PostgreSQL(Peer):
     async def start(self, _workers: int) -> str:
         import asyncpg
 
-        port, user = free_port(), 'postgres' if os.geteuid() == 0 else None
+        self.port = port = free_port()
+        self.user = user = 'postgres' if os.geteuid() == 0 else None
         if user is not None:  # it refuses to run as root
             shutil.chown('.', user)
         output_of(self.PROGRAMS / 'initdb', '-Ddata', '-Ubench', '-Atrust', '--no-sync', user=user)
@@ -247,10 +300,19 @@ class PostgreSQL(Peer):
         )
         return f'{await listener.fetchval("SHOW server_version")}, one server'
 
-    async def fill(self, items: list[str]) -> None:
+    async def clear(self) -> None:
         await self.producer.execute('TRUNCATE jobs')
-        await self.producer.execute('INSERT INTO jobs (item) SELECT unnest($1::text[])', items)
+
+    async def fill(self, items: list[str]) -> None:
+        await self.add_batch(items)
         await self.producer.execute('ANALYZE jobs')
+
+    async def add(self, _producer: int, item: str) -> None:
+        # Without NOTIFY, whose lock would keep the producers from sharing a sync.
+        await self.pool.execute('INSERT INTO jobs (item) VALUES ($1)', item)
+
+    async def add_batch(self, items: list[str]) -> None:
+        await self.producer.execute('INSERT INTO jobs (item) SELECT unnest($1::text[])', items)
 
     async def put(self, item: str) -> None:
         insert = "WITH _ AS (INSERT INTO jobs (item) VALUES ($1)) SELECT pg_notify('jobs', '')"
@@ -273,6 +335,30 @@ class PostgreSQL(Peer):
 
     async def is_empty(self) -> bool:
         return not await self.producer.fetchval('SELECT count(id) FROM jobs')
+
+
+class PostgreSQLQuorum(PostgreSQL):
+    """With two standbys and quorum commit. As with three nodes, a commit is on two disks."""
+
+    async def start(self, workers: int) -> str:
+        primary = await super().start(workers)
+        for name in 'a', 'b':
+            self.start_standby(name)
+        await self.producer.execute("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (a, b)'")
+        await self.producer.execute('SELECT pg_reload_conf()')
+        both_count = (
+            'SELECT count(*) = 2 FROM pg_stat_replication '
+            "WHERE sync_state = 'quorum' AND state = 'streaming'"
+        )
+        await until(lambda: self.producer.fetchval(both_count))
+        return f'{primary} and two standbys, one of which must sync each commit'
+
+    def start_standby(self, name: str) -> None:
+        source = f'host={HOST} port={self.port} user=bench application_name={name}'
+        options = '--write-recovery-conf', '--no-sync', '--checkpoint=fast', f'--dbname={source}'
+        output_of(self.PROGRAMS / 'pg_basebackup', f'-D{name}', *options, user=self.user)
+        address = '-h', HOST, '-p', free_port(), '-k', ''
+        self.spawn(self.PROGRAMS / 'postgres', f'-D{name}', *address, user=self.user)
 
 
 class Redis(Peer):
@@ -305,6 +391,9 @@ class Redis(Peer):
 
     async def put(self, item: str) -> None:
         await self.producer.xadd('jobs', {'item': item})
+
+    async def add(self, producer: int, item: str) -> None:
+        await self.takers[producer].xadd('jobs', {'item': item})
 
     async def do_job(self, worker: int, handle: Handler) -> None:
         taker = self.takers[worker]
@@ -405,6 +494,7 @@ class Nats(Peer):
 SYSTEMS: dict[str, type[System]] = {
     'consensual': Consensual,
     'PostgreSQL': PostgreSQL,
+    'PostgreSQL quorum': PostgreSQLQuorum,
     'Redis': Redis,
     'NATS': Nats,
 }

@@ -1,59 +1,34 @@
-"""Figures of several runs, and their targets, as cells of Markdown tables."""
+"""Figures of several runs, and their ratios, as cells of Markdown tables."""
 
-import operator
 import statistics
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
 Figures = dict[tuple[str, Hashable], list[float]]
 """The values of all runs, by row and column."""
 
-COMPARISONS = {'≤': operator.le, '≥': operator.ge}
 
-
-class Target(NamedTuple):
-    """A ratio of two medians, or one median, and the limits that it should reach.
-
-    row, column: of the median in the table of figures.
-    baseline: column of the other median; None if the target is not a ratio.
-    sign: a key of `COMPARISONS`.
-    goal: the limit to reach.
-    aim: a better value; None if there is none.
-    """
+class Ratio(NamedTuple):
+    """The ratio of two medians in one row of the figures: that of `column` to `baseline`."""
 
     name: str
     row: str
     column: Hashable
-    baseline: Hashable | None
-    sign: str
-    goal: float
-    aim: float | None = None
+    baseline: Hashable
 
-    def cells(self, figures: Figures) -> tuple[str, str, str, str, str]:
-        """Return the cells of the table row: name, measured value, goal, aim, and result."""
-        value = self.value(figures)
-        goal = f'{self.sign} {self.goal:g}'
-        aim = '' if self.aim is None else f'{self.sign} {self.aim:g}'
-        if value is None:
-            return self.name, 'not measured', goal, aim, ''
-        is_reached = COMPARISONS[self.sign]
-        if self.aim is not None and is_reached(value, self.aim):
-            result = 'aim reached'
-        else:
-            result = 'reached' if is_reached(value, self.goal) else 'not reached'
-        return self.name, f'{value:.2f}', goal, aim, result
+    def format(self, figures: Figures) -> str:
+        """Return the ratio as text."""
+        values = figures.get((self.row, self.column))
+        baseline = figures.get((self.row, self.baseline))
+        if not values or not baseline:
+            return 'not measured'
+        return f'{statistics.median(values) / statistics.median(baseline):.2f}'
 
-    def value(self, figures: Figures) -> float | None:
-        """Return the median or the ratio; None if it was not measured."""
-        columns = [self.column] if self.baseline is None else [self.column, self.baseline]
-        medians = [
-            statistics.median(values)
-            for column in columns
-            if (values := figures.get((self.row, column)))
-        ]
-        if len(medians) < len(columns):
-            return None
-        return medians[0] if self.baseline is None else medians[0] / medians[1]
+
+def print_ratios(title: str, ratios: Iterable[Ratio], figures: Figures) -> None:
+    print(f'\n| {title} | ratio |\n|---|---:|')
+    for ratio in ratios:
+        print(f'| {ratio.name} | {ratio.format(figures)} |', flush=True)
 
 
 def format_values(values: list[float]) -> str:

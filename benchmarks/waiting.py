@@ -16,7 +16,7 @@ from pathlib import Path
 
 from benchmarks import limits
 from benchmarks.host import file_system
-from benchmarks.tables import Figures, Target, describe_runs, format_values
+from benchmarks.tables import Figures, Ratio, describe_runs, format_values, print_ratios
 from benchmarks.waiting_systems import Clusters, ZooKeeper, run_jobs, run_together
 from consensual.raft.built_in import RENEW_LEASES
 
@@ -49,20 +49,19 @@ def jobs_row(workers: int) -> str:
     return f'jobs/s with {workers} {"worker" if workers == 1 else "workers"}'
 
 
-TARGETS = (
-    Target(f'idle: {OTHERS}', IDLE, OTHERS, None, '≤', 0),
+RATIOS = (
     *(
-        Target(f'from {place} {column} / the command', row, column, COMMAND, '≤', 2)
+        Ratio(f'from {place} {column} / the command', row, column, COMMAND)
         for place, row in (('the leader', ON_LEADER), ('a follower', ON_FOLLOWER))
         for column in (WATCHER, WAITER)
     ),
-    *(Target(f'{row}, {MANY} / {FEW}', row, MANY, FEW, '≤', 2) for row in (COMMANDS, ENTRIES)),
+    *(Ratio(f'{row}, {MANY} / {FEW}', row, MANY, FEW) for row in (COMMANDS, ENTRIES)),
     *(
-        Target(f'a lock by {kind}, {column} / 1 caller', row, column, '1 caller', '≥', 0.25)
+        Ratio(f'a lock by {kind}, {column} / 1 caller', row, column, '1 caller')
         for kind, row in (('Cluster', BY_CLUSTER), ('Client', BY_CLIENT))
         for column in [*CALLERS][1:]
     ),
-    *(Target(f'{row} / kazoo', row, OURS, KAZOO, '≥', 3) for row in map(jobs_row, RACING)),
+    *(Ratio(f'{row} / kazoo', row, OURS, KAZOO) for row in map(jobs_row, RACING)),
 )
 
 
@@ -93,7 +92,7 @@ def main(arguments: Sequence[str]) -> int:
                     getattr(measure, part)()
     print_tables(measure.figures)
     print(f'\nThe disk: fdatasync {disk["fdatasync_us"] / 1e3:.3f} ms.')
-    print_targets(measure.figures)
+    print_comparisons(measure.figures)
     return 0
 
 
@@ -218,13 +217,10 @@ def print_tables(figures: Figures) -> None:
         print(f'| {row} | {" | ".join(cells.values())} |')
 
 
-def print_targets(figures: Figures) -> None:
-    """Print the targets, and whether they were reached."""
+def print_comparisons(figures: Figures) -> None:
+    """Print the ratios. Of kazoo's forms, the faster one counts."""
     figures = dict(figures)
     for row in map(jobs_row, RACING):
         if forms := [figures[row, form] for form in KAZOO_FORMS if (row, form) in figures]:
             figures[row, KAZOO] = max(forms, key=statistics.median)
-    print('\n| | measured | to reach | result |\n|---|---:|---:|---|')
-    for target in TARGETS:
-        name, value, goal, _, result = target.cells(figures)
-        print(f'| {name} | {value} | {goal} | {result} |')
+    print_ratios('comparison', RATIOS, figures)

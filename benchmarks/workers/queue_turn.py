@@ -6,13 +6,15 @@ Arguments: SYSTEM PLAN PARTS, where PLAN has the fields of `Turn` as JSON.
 import asyncio
 import json
 import sys
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from statistics import median, quantiles
 from time import perf_counter
 
-from benchmarks.queue_systems import SYSTEMS, Consensual, Drain, System, until
+from benchmarks.queue_systems import SYSTEMS, Consensual, Drain, Produce, System, until
 from benchmarks.workers import operations
 
 MAX_BACKLOG, MAX_LENGTH = 20_000, 0.01
@@ -41,17 +43,30 @@ class Turn:
     async def random(self) -> None:
         await self.measure_rates('random', MAX_LENGTH)
 
+    async def whole(self) -> None:
+        for form, (produce, drain) in self.system.list_whole_forms().items():
+            for workers in self.workers:
+                measure = partial(self.measure_rate, drain, workers, length=0, produce=produce)
+                report('whole', form, f'workers: {workers}', await self.find_rate(measure, workers))
+
     async def measure_rates(self, part: str, length: float) -> None:
         for workers in self.workers:
             for form, drain in self.system.list_forms().items():
-                warm_up = await self.measure_rate(drain, workers, 20 + 3 * workers, length)
-                count = max(20 * workers, min(int(warm_up * self.seconds), MAX_BACKLOG))
-                rate = await self.measure_rate(drain, workers, count, length)
-                if 2 * count < (longer := min(int(rate * self.seconds), MAX_BACKLOG)):
-                    rate = await self.measure_rate(drain, workers, longer, length)
-                report(part, form, f'workers: {workers}', rate)
+                measure = partial(self.measure_rate, drain, workers, length=length)
+                report(part, form, f'workers: {workers}', await self.find_rate(measure, workers))
 
-    async def measure_rate(self, drain: Drain, workers: int, count: int, length: float) -> float:
+    async def find_rate(self, measure: Callable[[int], Awaitable[float]], workers: int) -> float:
+        """Return the rate for a number of jobs that takes about `seconds`."""
+        warm_up = await measure(20 + 3 * workers)
+        count = max(20 * workers, min(int(warm_up * self.seconds), MAX_BACKLOG))
+        rate = await measure(count)
+        longer = min(int(rate * self.seconds), MAX_BACKLOG)
+        return await measure(longer) if longer > 2 * count else rate
+
+    async def measure_rate(
+        self, drain: Drain, workers: int, count: int, length: float, produce: Produce | None = None
+    ) -> float:
+        """Return jobs per second. With `produce`, the time for adding them counts."""
         items, seen, random = [f'{number:0100}' for number in range(count)], [], Random(0)
 
         async def handle(item: str) -> None:
@@ -59,8 +74,12 @@ class Turn:
             if length:
                 await asyncio.sleep(random.uniform(0, length))
 
-        await self.system.fill(items)
+        await self.system.clear()
+        if produce is None:
+            await self.system.fill(items)
         began_at = perf_counter()
+        if produce is not None:
+            await produce(workers, items)
         ended_at = await drain(workers, count, handle)
         if sorted(seen) != items:
             raise RuntimeError('a job was lost, or came twice')

@@ -1,4 +1,4 @@
-"""The benchmarks run, and their targets refer to existing measurements."""
+"""The benchmarks run, and their ratios refer to existing measurements."""
 
 import os
 import re
@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import plot, workers
+from benchmarks import cost, plot, workers
 from benchmarks.host import describe_other_load
-from benchmarks.network import ROWS, TARGETS
+from benchmarks.network import RATIOS, ROWS
 from benchmarks.size import find_missed
-from benchmarks.tables import Target
+from benchmarks.tables import Ratio
 from benchmarks.waiting_systems import ZooKeeper
 
 ROOT = Path(__file__).parents[3]
@@ -42,7 +42,7 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
         '| 1 bulk call | `serve` | `Client` | ',
         '| 256 writers by REST | `serve` | bare HTTP | ',
         '| 1 writer | `Cluster` | on a follower | ',
-        '| 256 writers by `Client` | not measured | ≥ 2.5 | ≥ 3.5 |  |\n',
+        '| 256 writers by `Client` | not measured |\n',
         'to the next write, s |\n|---|---:|\n| `serve` | ',
     ):
         assert text in result.stdout
@@ -109,21 +109,24 @@ def test_size_benchmark_names_the_limits_that_are_exceeded() -> None:
     ]
 
 
-def test_every_target_refers_to_a_measurement() -> None:
-    assert {row for target in TARGETS for row in (target.column, target.baseline)} <= {*ROWS}
+def test_every_ratio_refers_to_a_measurement() -> None:
+    assert {row for ratio in RATIOS for row in (ratio.column, ratio.baseline)} <= {*ROWS}
 
 
-def test_target_shows_whether_it_was_reached_or_not_measured() -> None:
-    """Several runs count by their median. The aim is a better value than the goal."""
-    target = Target('writers / etcd', 'writers', 'ours', 'etcd', '≥', goal=2, aim=3)
+def test_ratio_compares_medians_if_both_were_measured() -> None:
+    ratio = Ratio('writers / etcd', 'writers', 'ours', 'etcd')
+    ours = {('writers', 'ours'): [19.0, 10.0, 90.0]}
+    assert ratio.format(ours | {('writers', 'etcd'): [10.0]}) == '1.90'
+    assert ratio.format(ours) == 'not measured'
 
-    def cells(*ours: float) -> tuple[str, ...]:
-        return target.cells({('writers', 'ours'): [*ours], ('writers', 'etcd'): [10.0]})
 
-    assert cells(19.0, 10.0, 90.0) == ('writers / etcd', '1.90', '≥ 2', '≥ 3', 'not reached')
-    assert cells(20.0)[-1] == 'reached'
-    assert cells(30.0)[-1] == 'aim reached'
-    assert cells()[1:] == ('not measured', '≥ 2', '≥ 3', '')
+@pytest.mark.more
+@pytest.mark.skipif(sys.version_info < (3, 12), reason='needs sys.monitoring')
+def test_cost_of_a_lone_command_repeats_within_one_percent() -> None:
+    """Its messages are a request and a reply, for the client and for each follower."""
+    first, second = (cost.measure(cost.LOADS['lone'], ROOT) for _ in range(2))
+    assert (first['commands'], first['messages']) == (1, 6)
+    assert first['bytecodes'] == pytest.approx(second['bytecodes'], rel=0.01)
 
 
 def test_benchmarks_do_not_need_pytest() -> None:
@@ -162,7 +165,7 @@ def run_waiting_benchmark(directory: Path, *options: str) -> dict[str, list[str]
 
 
 @pytest.mark.more
-def test_waiting_benchmark_measures_all_targets_but_those_with_kazoo(tmp_path: Path) -> None:
+def test_waiting_benchmark_measures_all_ratios_but_those_with_kazoo(tmp_path: Path) -> None:
     """The times are not checked, because the machine may be busy."""
     rows = run_waiting_benchmark(tmp_path, '--alone', '--samples', '3', '--idle', '0.5')
     missing = [name for name, cells in rows.items() if cells[0] == 'not measured']
