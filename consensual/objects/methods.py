@@ -234,8 +234,16 @@ class Method:
         return self._exceptions.unpack(failure)
 
     def condition_key(self, text: str) -> Hashable:
-        """Return a value that is equal for packed arguments whose conditions are always equal."""
-        return _select(text, self._when_names + self._unless_names)
+        """Return a value that is equal for packed arguments whose conditions are always equal.
+
+        That is `when_key` if all arguments of `unless` are None, as in a `put` without a key.
+        """
+        if self._unless_names:
+            arguments = msgspec.json.decode(text)
+            for name in self._unless_names:
+                if arguments.get(name) is not None:
+                    return _select(text, self._when_names + self._unless_names)
+        return self.when_key(text)
 
     def when_key(self, text: str) -> str:
         """Like `condition_key`, for `when` alone."""
@@ -254,6 +262,8 @@ class Method:
     ) -> Callable[[Any], object]:
         holds = self._exceptions.catching(condition, is_condition=True)
         find = attrgetter(path) if path else lambda _: root
+        if not names:
+            return lambda _: holds(find(root))
         return lambda packed: holds(find(root), **{name: getattr(packed, name) for name in names})
 
     def call_directly(

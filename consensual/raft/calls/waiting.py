@@ -10,12 +10,15 @@ kind it is, and a version that adds a condition is activated like one that adds 
 from asyncio import Future, get_running_loop, sleep, timeout_at
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
-from dataclasses import dataclass
+from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 from inspect import isawaitable
 from math import inf
+from types import NoneType
 from typing import Any, Protocol, Self
+
+from msgspec import Struct
 
 from consensual.raft import parameters as codec
 from consensual.raft.calls.places import Siblings, WaitKind
@@ -38,6 +41,16 @@ STREAK_TIME, MAX_STREAKS = 1.0, 256
 
 RETRY_DELAY = 0.1
 """Seconds until a waiting call goes on after a temporary error."""
+
+_NEVER_AWAITABLE = frozenset({NoneType, bool, int, float, str, list, dict})
+"""Common results, for which the slow `isawaitable` is skipped."""
+
+_SHARED = 'shared'
+"""In the key of a line: it is for calls that differ only in `unless`, until they have to wait."""
+
+
+class _Split(Exception):
+    """The callers of a shared line have to wait, so each needs the line for its own `unless`."""
 
 
 class NextResult(Protocol):
@@ -99,7 +112,9 @@ def apply_if(when: Callable[[Any], object], function: Callable[..., Any]) -> Cal
         if not when(parameters):
             return None
         result = function(parameters, **options)
-        return _in_list(result) if isawaitable(result) else [result]
+        if type(result) in _NEVER_AWAITABLE or not isawaitable(result):
+            return [result]
+        return _in_list(result)
 
     vars(apply)['__wrapped__'] = function  # so that it gets a `context` if `function` takes one
     return apply
@@ -120,13 +135,14 @@ class _LocalLine:
     streak: the number of commands that were applied since a caller last had to wait.
     trusted_until: the time until which callers need no further check during a streak.
     is_blocked: the latest check has found the condition false, or has failed.
+    is_split: it is a shared line, and sends all its callers on; see `_Split`.
     error: the temporary error of the latest attempt, if it had one.
     """
 
     def __init__(self) -> None:
         self.callers = self.streak = self.in_flight = 0
         self.trusted_until = self.left_at = -inf
-        self.is_blocked = self._is_checking = self._is_scheduled = False
+        self.is_blocked = self.is_split = self._is_checking = self._is_scheduled = False
         self.error: ConsensualError | None = None
         self.loop = get_running_loop()
         # The result of each future says whether its caller has to check the condition.
@@ -171,10 +187,10 @@ class _LocalLine:
                 turn.set_result(self._is_checking)
 
 
-@dataclass(slots=True, eq=False)
-class _Call:
+class _Call(Struct, eq=False):
     """A conditional call; see `Conditions.execute` for the fields.
 
+    deadline: when `timeout` ends, by the event loop's clock.
     siblings: set while its present attempt is one of them, which begins when it has to wait.
     """
 
@@ -183,7 +199,13 @@ class _Call:
     family: Hashable
     send: Send
     attempt_time: float
+    timeout: float | None
+    deadline: float
     siblings: Siblings | None = None
+
+
+_Check = Callable[[_LocalLine, _Call], Awaitable[None]]
+"""What the first caller of a line awaits before it sends its command."""
 
 
 class Conditions:
@@ -239,28 +261,37 @@ class Conditions:
             raise TooManyWaiting(
                 f'{action!r} was not applied: {LIMIT} calls wait here, which is the limit'
             )
+        group = text if group is None else group
+        family = group if family is None else family
         attempt_time = attempt_time or self._timeout
-        key = action, text if group is None else group
-        line = self._lines.get(key) or self._open_line(key, timeout)
-        self._count, line.callers = self._count + 1, line.callers + 1
+        deadline = inf if timeout is None else get_running_loop().time() + timeout
+        call = _Call(action, text, (action, family), send, attempt_time, timeout, deadline)
+        if group != family:
+            with suppress(_Split):
+                return await self._execute_in((action, family, _SHARED), call, self._check_or_split)
+        return await self._execute_in((action, group), call, self._wait_until_true)
+
+    async def _execute_in(self, key: Hashable, call: _Call, check: _Check) -> Any:
+        """Like `execute`, in the line with that key."""
+        line = self._lines.get(key) or self._open_line(key, call.timeout)
+        self._count += 1
+        line.callers += 1
         try:
-            if timeout == 0:
-                outcome = await send(timeout=attempt_time)
+            if call.timeout == 0:
+                outcome = await call.send(timeout=call.attempt_time)
             else:
-                family = key if family is None else (action, family)
-                call = _Call(action, text, family, send, attempt_time)
-                outcome = await self._repeat(line, call, timeout)
+                outcome = await self._repeat(line, call, check)
         finally:
-            self._count, line.callers = self._count - 1, line.callers - 1
+            self._count -= 1
+            line.callers -= 1
             if not line.callers:
                 self._close_line(key)
         if outcome is not None:
             return outcome[0]
+        failure = f'{call.action!r} was not applied'
         if line.error is not None:
-            raise TimeoutError(f'{action!r} was not applied within {timeout:g} s: {line.error}')
-        raise TimeoutError(
-            f'{action!r} was not applied: its condition did not hold within {timeout:g} s'
-        )
+            raise TimeoutError(f'{failure} within {call.timeout:g} s: {line.error}')
+        raise TimeoutError(f'{failure}: its condition did not hold within {call.timeout:g} s')
 
     def _open_line(self, key: Hashable, timeout: float | None) -> _LocalLine:
         line, loop = self._idle.pop(hash(key), None), get_running_loop()
@@ -273,35 +304,36 @@ class Conditions:
 
     def _close_line(self, key: Hashable) -> None:
         line = self._lines.pop(key)
-        if line.streak and not line.is_blocked:
+        if line.streak and not line.is_blocked and not line.is_split:
             line.left_at, self._idle[hash(key)] = line.loop.time(), line
             if len(self._idle) > MAX_STREAKS:
                 self._idle.popitem(last=False)
 
-    async def _repeat(self, line: _LocalLine, call: _Call, timeout: float | None) -> Any:
+    async def _repeat(self, line: _LocalLine, call: _Call, check: _Check) -> Any:
         """Return the outcome of the first attempt that was applied; None after the timeout."""
-        clock = line.loop.time
-        deadline = inf if timeout is None else clock() + timeout
         is_first = True
         while True:
             try:
-                if not await self._wait_for_turn(line, call, deadline, is_first=is_first):
+                if not await self._wait_for_turn(line, call, check, is_first=is_first):
                     return None
-                outcome = await self._attempt(line, call, deadline)
+                outcome = await self._attempt(line, call)
             finally:
                 # Not before the outcome, or all siblings would be woken for one free slot.
                 self._leave_siblings(call)
-            if outcome is not None or deadline <= clock():
+            if outcome is not None or call.deadline <= line.loop.time():
                 return outcome
             is_first = False
 
     async def _wait_for_turn(
-        self, line: _LocalLine, call: _Call, deadline: float, *, is_first: bool
+        self, line: _LocalLine, call: _Call, check: _Check, *, is_first: bool
     ) -> bool:
         """Return True when the caller must make an `_attempt`, and False if its time is up."""
+        if call.timeout is None:
+            await line.enter(partial(check, line, call))
+            return True
         try:
-            async with timeout_at(None if deadline == inf else deadline) as limit:
-                await line.enter(partial(self._wait_until_true, line, call))
+            async with timeout_at(call.deadline) as limit:
+                await line.enter(partial(check, line, call))
         except TimeoutError:
             if not limit.expired():
                 raise
@@ -311,11 +343,11 @@ class Conditions:
             line.in_flight += 1
         return True
 
-    async def _attempt(self, line: _LocalLine, call: _Call, deadline: float) -> Any:
+    async def _attempt(self, line: _LocalLine, call: _Call) -> Any:
         """Send the command once, and end the turn. Return None unless it was applied."""
         outcome = None
         try:
-            available = max(deadline - line.loop.time(), self._find_overtime())
+            available = max(call.deadline - line.loop.time(), self._find_overtime())
             if available > 0:
                 outcome = await call.send(timeout=min(call.attempt_time, available))
                 line.error = None
@@ -326,6 +358,17 @@ class Conditions:
             line.streak = 0 if outcome is None else line.streak + 1
             line.leave()
         return outcome
+
+    async def _check_or_split(self, line: _LocalLine, call: _Call) -> None:
+        """Return if the callers of a shared line need not wait. Otherwise raise `_Split`."""
+        if not line.is_split and call.family not in self._siblings:
+            with suppress(ConsensualError):  # the call meets it again in its own line
+                if await self._check(call, '') == HOLDS:
+                    line.trusted_until = line.loop.time() + self._trust_time
+                    return
+        line.is_split = True
+        line.trusted_until = -inf
+        raise _Split
 
     async def _wait_until_true(self, line: _LocalLine, call: _Call) -> None:
         """Return when the condition holds on a node, and this process has its turn."""
