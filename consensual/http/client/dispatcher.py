@@ -255,7 +255,7 @@ class Dispatcher:
             value = result if call.kind == 'watch' else codec.decode(result)
         except _NOT_JSON as error:
             return self._fail(call, _invalid_result(call.name, error))
-        self._forget(call)
+        self._finish(call)
         if not self.tracker.cluster:  # from now on, use only nodes of this cluster
             self.tracker.cluster = call.cluster
         return call.future.set_result(value)
@@ -289,10 +289,14 @@ class Dispatcher:
 
     def _forget(self, call: PendingCall) -> None:
         """Stop tracking a call that has ended."""
-        if self._calls is not None:
-            self._calls.pop(call, None)
         self._unsent.discard(call)
         self._sent.pop(call.number)
+        self._finish(call)
+
+    def _finish(self, call: PendingCall) -> None:
+        """Like `_forget`, for a call that is neither queued nor in flight."""
+        if self._calls is not None:
+            self._calls.pop(call, None)
         if call.session is not None:
             call.session.unfinished.discard(call.sequence)
 

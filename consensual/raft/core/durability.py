@@ -66,6 +66,11 @@ class Durability:
         """True while a write is in progress."""
         return self._write_ends_at is not None
 
+    @property
+    def is_write_due(self) -> bool:
+        """True if something has changed, and no write is in progress."""
+        return self._write_ends_at is None and self._has_changed
+
     def hard_state_changed(self) -> None:
         """Include the hard state (term, vote and identity of the node) in the next write."""
         self._hard_state_changed = True
@@ -140,7 +145,7 @@ class Durability:
 
         release: the active protocol version; see `Write.release`.
         """
-        if self._write_ends_at is not None or not self._has_changed:
+        if not self.is_write_due:
             return None
         self._last_number += 1
         self._write_ends_at = log.last_index
@@ -174,17 +179,21 @@ class Durability:
     def release(self, effects: Effects) -> None:
         """Move the messages whose writes are complete to the effects, to be sent now."""
         if self._requests:
-            effects.requests = [
-                request for number, request in self._requests if number <= self.durable_number
-            ]
-            self._requests = [pair for pair in self._requests if pair[0] > self.durable_number]
+            requests = self._requests
+            self._requests = []
+            for number, request in requests:
+                if number <= self.durable_number:
+                    effects.requests.append(request)
+                else:
+                    self._requests.append((number, request))
         if self._replies:
-            effects.replies = [
-                (call, reply)
-                for number, call, reply in self._replies
-                if number <= self.durable_number
-            ]
-            self._replies = [triple for triple in self._replies if triple[0] > self.durable_number]
+            replies = self._replies
+            self._replies = []
+            for number, call, reply in replies:
+                if number <= self.durable_number:
+                    effects.replies.append((call, reply))
+                else:
+                    self._replies.append((number, call, reply))
 
     @property
     def _has_changed(self) -> bool:

@@ -157,6 +157,9 @@ class Log:
 
     `base_index` is 0 in a log that was never compacted. No method loops over the whole log, so a
     long log is not slow.
+
+    first_index: the index of the first entry after the base, whether or not it exists yet.
+    last_index: the index of the last entry, which may be the base; 0 in a new log.
     """
 
     __slots__ = (
@@ -167,7 +170,12 @@ class Log:
         '_term_starts',
         '_terms',
         'base_index',
+        'first_index',
+        'last_index',
     )
+
+    first_index: int
+    last_index: int
 
     def __init__(
         self,
@@ -185,16 +193,6 @@ class Log:
             f'Log(base_index={self.base_index}, last_index={self.last_index}, '
             f'last_term={self.last_term})'
         )
-
-    @property
-    def first_index(self) -> int:
-        """The index of the first entry after the base, whether or not it exists yet."""
-        return self.base_index + 1
-
-    @property
-    def last_index(self) -> int:
-        """The index of the last entry, which may be the base; 0 in a new log."""
-        return self.base_index + len(self._entries)
 
     @property
     def last_term(self) -> int:
@@ -292,6 +290,7 @@ class Log:
                 self._terms.append(entry.term)
                 self._term_starts.append(self.last_index + 1)
             self._entries.append(entry)
+            self.last_index += 1
             total += payload_size(entry.payload)
             self._sizes.append(total)
             self._counts.append(self._counts[-1] + payload_count(entry.payload))
@@ -300,6 +299,7 @@ class Log:
         """Drop the entries from `first` on."""
         position = self._position(first)
         del self._entries[position:]
+        self.last_index = self.base_index + len(self._entries)
         del self._sizes[position + 1 :], self._counts[position + 1 :]
         while self._term_starts[-1] >= first:
             self._terms.pop()
@@ -318,10 +318,13 @@ class Log:
         later = bisect_right(self._terms, term)
         self._terms[:later], self._term_starts[:later] = [term], [base_index]
         self.base_index = base_index
+        self.first_index = base_index + 1
 
     def replace(self, base_index: int, base_term: int, base_time: float) -> None:
         """Drop all entries; the next one to be appended follows `base_index`."""
         self.base_index, self._base_time = base_index, base_time
+        self.first_index = base_index + 1
+        self.last_index = base_index
         self._entries: list[Entry] = []
         # Running totals: entry i adds `_sizes[i - base_index] - _sizes[i - base_index - 1]` bytes.
         self._sizes: list[int] = [0]

@@ -127,17 +127,17 @@ class Raft:
         state = self.state
         state.now = max(state.now, now)
         match event:
-            case RequestReceived(call=call, request=request):
-                self._handle_request(call, request)
-            case ReplyReceived(request=request, reply=reply):
-                self._handle_reply(request, reply)
+            case RequestReceived():
+                self._handle_request(event.call, event.request)
+            case ReplyReceived():
+                self._handle_reply(event.request, event.reply)
+            case WriteCompleted():
+                state.durability.complete_write(event.number)
             case RequestFailed(request=request, reason=reason):
                 state.discovery.failures[request.route.receiver] = reason
                 self._handle_reply(request, None)
             case ConnectionLost(node=node):
                 election.handle_connection_lost(state, node)
-            case WriteCompleted(number=number):
-                state.durability.complete_write(number)
             case WatchChanged():
                 state.is_watched = event.is_watched
             case DeadlineReached():
@@ -172,10 +172,10 @@ class Raft:
         state.now = max(state.now, now)
         self._advance()
         effects = state.effects
-        effects.write = state.durability.begin_write(
-            state.log, state.hard_state, state.snapshot, state.release
-        )
-        if effects.write is not None:
+        if state.durability.is_write_due:
+            effects.write = state.durability.begin_write(
+                state.log, state.hard_state, state.snapshot, state.release
+            )
             state.write_started_at = state.now
         state.durability.release(effects)
         if state.commit_index >= state.next_to_apply:

@@ -166,26 +166,23 @@ def has_live_quorum(state: State, leader: Leader, groups: VoterGroups, since: fl
 def send_pending(state: State, leader: Leader) -> None:
     """Send every peer the entries and commits that it needs now, up to the in-flight limit."""
     for progress in leader.peers.values():
-        if len(progress.in_flight) >= state.settings.in_flight_limit:
-            continue
         if progress.flow is Flow.PROBE:
             # One message at a time: the reply shows which entries to send next.
-            if progress.can_probe:
+            if progress.can_probe and len(progress.in_flight) < state.settings.in_flight_limit:
                 _send_one(state, leader, progress)
             continue
-        takes_entries = backpressure.takes_entries(state, leader, progress)
         while (
-            takes_entries
+            progress.next_index <= state.log.last_index
             and progress.flow is Flow.REPLICATE
-            and progress.next_index <= state.log.last_index
             and progress.in_flight.size < progress.in_flight.window
+            and backpressure.takes_entries(state, leader, progress)
             and _has_room(state, progress)
         ):
             _send_one(state, leader, progress)
         awaits_commit = (
-            takes_entries
-            and progress.sent_commit < progress.awaited_commit
+            progress.sent_commit < progress.awaited_commit
             and progress.can_commit(state.commit_index)
+            and backpressure.takes_entries(state, leader, progress)
         )
         if (progress.needs_message or awaits_commit) and _has_room(state, progress):
             _send_one(state, leader, progress)

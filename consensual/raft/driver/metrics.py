@@ -182,21 +182,25 @@ class MetricsReporter(Component):
         if effects.reset or effects.restore_snapshot is not None:
             self._committed.clear()
         if effects.committed:
-            payloads = (entry.payload for entry in effects.committed)
+            self._record_committed(effects, now)
+
+    def _record_committed(self, effects: Effects, now: float) -> None:
+        commands = 0
+        for entry in effects.committed:
             # Session 0 has the markers that the nodes add by themselves; see `verification`.
-            commands = sum(
-                payload_count(it) for it in payloads if type(it) is Command and it.session
-            )
-            last = effects.first_committed_index + len(effects.committed) - 1
-            self._committed.append((last, commands, now))
-            self.index_advanced()  # after a restart, they may be applied already
+            if type(entry.payload) is Command and entry.payload.session:
+                commands += payload_count(entry.payload)
+        last = effects.first_committed_index + len(effects.committed) - 1
+        self._committed.append((last, commands, now))
+        if last <= self._applier.applied_index:  # after a restart
+            self.index_advanced()
 
     def _record_appended(self, state: State, now: float) -> None:
         """Remember when a leader's new entries were appended; report those that are committed."""
         log = state.log
-        count = log.count(max(self._last_index, log.base_index) + 1, log.last_index)
-        if count > 0:
-            self._appended.append((log.last_index, count, now))
+        reported = max(self._last_index, log.base_index)
+        if log.last_index > reported:
+            self._appended.append((log.last_index, log.count(reported + 1, log.last_index), now))
         while self._appended and self._appended[0][0] <= state.commit_index:
             _, count, since = self._appended.popleft()
             for observer in self.observers:

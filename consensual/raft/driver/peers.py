@@ -8,7 +8,7 @@ may be a long distance, which needs a longer heartbeat. `LateReplies` warns abou
 """
 
 import logging
-from asyncio import AbstractEventLoop, CancelledError, Task, TimerHandle, wait
+from asyncio import AbstractEventLoop, CancelledError, Task, wait
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -19,6 +19,7 @@ from msgspec import Raw, Struct, msgpack
 from msgspec.structs import replace
 from yarl import URL
 
+from consensual._host.scheduling import Timer
 from consensual.raft.core.configuration import NodeId
 from consensual.raft.core.log import payload_size
 from consensual.raft.core.message_codec import (
@@ -154,6 +155,8 @@ class PeerClient:
         self._tasks: defaultdict[NodeId, set[Task[None]]] = defaultdict(set)
         self._post = sender.post if isinstance(sender, DirectSender) else None
         self._is_stopped = False
+        self._open: dict[_Call, Callable[[], object]] = {}  # each with what cancels it
+        self._timer = Timer(loop, self._expire_due)  # never later than the earliest deadline
         # The entries that were encoded in this iteration of the loop, by cluster, term and range.
         # A leader never changes its entries during its term, so that identifies them.
         self._batches: dict[tuple[str, int, int, int], Raw] = {}
@@ -182,7 +185,7 @@ class PeerClient:
         if url is None or len(tasks) >= MAX_CALLS_PER_PEER:
             self._loop.call_soon(on_reply, request, None)  # not before this method returns
             return
-        call = _Call(request, url, on_reply)
+        call = _Call(request, url, on_reply, self._loop.time() + self._timeout)
         cancel: Callable[[], object]
         if self._post is not None:
             cancel = self._post(
@@ -196,7 +199,9 @@ class PeerClient:
             tasks.add(task)
             task.add_done_callback(tasks.discard)
             cancel = task.cancel
-        call.timer = self._loop.call_later(self._timeout, self._expire, call, cancel)
+        self._open[call] = cancel
+        if self._timer.time is None or call.deadline < self._timer.time:
+            self._timer.set(call.deadline)
 
     def _encode(self, request: Request) -> bytes:
         """Return the request as msgpack. Entries that go to several peers are encoded once."""
@@ -212,6 +217,8 @@ class PeerClient:
     async def stop(self) -> None:
         """Cancel the calls in progress, without calling their callbacks."""
         self._is_stopped = True
+        if not self._open:
+            self._timer.set(None)
         tasks = [task for tasks in self._tasks.values() for task in tasks]
         for task in tasks:
             task.cancel()
@@ -222,11 +229,21 @@ class PeerClient:
                     'the sender ignored the cancellation of %d calls', len(pending)
                 )
 
+    def _expire_due(self) -> None:
+        now = self._loop.time()
+        try:
+            for call in [*self._open]:
+                if call.deadline <= now and call in self._open:
+                    self._expire(call, self._open.pop(call))
+        finally:  # a sender's function may raise
+            self._timer.set(min((call.deadline for call in self._open), default=None))
+
     def _expire(self, call: '_Call', cancel: Callable[[], object]) -> None:
         """Extend a call's timeout once, or fail the call without waiting for its cancellation."""
         if not call.is_late and (seconds := self._lateness_of(call.request)):
             call.is_late = True
-            call.timer = self._loop.call_later(seconds, self._expire, call, cancel)
+            call.deadline = self._loop.time() + seconds
+            self._open[call] = cancel
             return
         if isinstance(call.request, (Discover, RequestPreVote)):  # small, and replied to at once
             self._late_replies.watch(call.request.route.receiver, call, cancel)
@@ -285,15 +302,14 @@ class PeerClient:
 
     def _complete(self, call: '_Call', reply: Reply | None) -> None:
         """Call the callback, unless it was called already or the node stops."""
-        if call.timer is not None:
-            call.timer.cancel()
+        self._open.pop(call, None)
         on_reply, call.on_reply = call.on_reply, None
         if on_reply is not None and not self._is_stopped:
             on_reply(call.request, reply)
 
 
-class _Call(Struct):
-    """A request that was sent, the callback for its reply, and the timer of its timeout.
+class _Call(Struct, eq=False):
+    """A request that was sent, the callback for its reply, and when it times out.
 
     is_late: the reply did not arrive within the election timeout, and is still awaited.
     """
@@ -301,5 +317,5 @@ class _Call(Struct):
     request: Request
     url: URL
     on_reply: OnReply | None
-    timer: TimerHandle | None = None
+    deadline: float
     is_late: bool = False

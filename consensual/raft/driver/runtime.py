@@ -395,9 +395,10 @@ class RaftRuntime:
     def find_leader(self) -> Member | None:
         """Return the leader, or None if no leader is known or its address is not known."""
         state = self.state
-        if state.leader is None:
+        leader = state.leader
+        if leader is None:
             return None
-        return state.me if state.leader == state.id else state.configuration.find(state.leader)
+        return state.me if leader == state.id else state.configuration.find(leader)
 
     async def until_durable(self) -> None:
         """Wait until the current log, term and vote are durable, or raise if the node stops."""
@@ -478,8 +479,11 @@ class RaftRuntime:
         self._peers.call(request, on_reply)
 
     def _handle_reply(self, request: Request, reply: Reply | None) -> None:
-        reason = self._peers.failures.get(request.route.receiver, '')
-        self.add_event(ReplyReceived(request, reply) if reply else RequestFailed(request, reason))
+        if reply is None:
+            reason = self._peers.failures.get(request.route.receiver, '')
+            self.add_event(RequestFailed(request, reason))
+        else:
+            self.add_event(ReplyReceived(request, reply))
 
     def _publish_status(self) -> None:
         state = self.state
