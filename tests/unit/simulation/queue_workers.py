@@ -135,7 +135,9 @@ class Story:
         if self.accepted.keys() - done - (hopeless & queue.failed.keys()) - self.cancelled.keys():
             yield 'no_job_is_lost'
         ledger = queue.consensual_ledger
-        size = sum(each.size for each in (*queue.failed.values(), *ledger.kept.values()))
+        size = sum(
+            each.size for each in (*queue.failed.values(), *queue.consensual_results.kept.values())
+        )
         suspects = ledger.suspects or ledger.next_suspects
         if ledger.keys or suspects or ledger.ready_since or size != queue.consensual_size:
             yield 'nothing_is_left_over'
