@@ -11,6 +11,9 @@ from consensual.raft import Gauge, Node, Problem
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.quota import NEARLY_FULL, QuotaKeeper
 
+STILL_FULL = 0.95
+"""A quota that was used up is reported so down to this share: a backlog hovers at the limit."""
+
 ADVICE = (
     'Run more workers, drop failed jobs, or keep results for a shorter time. Or give all nodes '
     'more memory, and raise the quota if you have set it.'
@@ -49,6 +52,7 @@ class ObjectAdapter:
     def __init__(self, node: Node, quota: ObjectQuota, setting: float | None) -> None:
         self._node = node
         self._quota = quota
+        self._is_full = False
         self.is_automatic = setting is None
         self.setting = None if setting is None or setting == inf else int(setting)
 
@@ -81,7 +85,9 @@ class ObjectAdapter:
         if not self.is_automatic and self.setting != limit:
             text = f'The setting of {self._node.status.id} differs from the {name}.'
             yield Problem('quota', text, "The leader's setting counts: give all nodes the same.")
-        if used >= limit:
+        threshold = STILL_FULL * limit if self._is_full else limit
+        self._is_full = used >= threshold
+        if self._is_full:
             yield Problem('quota_exceeded', f'Queues refuse jobs beyond the {name}.', ADVICE)
         elif used >= NEARLY_FULL * limit:
             yield Problem('quota', f'More than {NEARLY_FULL:.0%} of the {name} is used.', ADVICE)

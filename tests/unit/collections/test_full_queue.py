@@ -206,6 +206,19 @@ async def test_jobs_that_were_removed_by_the_attributes_stop_counting(name, acti
         assert shop.orders.consensual_ledger.keys == {}
 
 
+@in_virtual_time
+async def test_problem_stays_the_same_while_a_backlog_hovers_at_the_quota():
+    async with open_shop() as (shop, node):
+        for size in QUOTA * 85 // 100, QUOTA // 10:
+            await shop.orders.put('x' * size)
+        last = 2 + await fill(shop.orders, 300)
+        assert 'quota_exceeded' in find_problems(node)
+        await shop.orders.cancel(last)
+        assert 'quota_exceeded' in find_problems(node)
+        await shop.orders.cancel(2)
+        assert find_problems(node) & {'quota', 'quota_exceeded'} == {'quota'}
+
+
 # Attempts that the quota ends.
 
 
