@@ -72,3 +72,15 @@ def _restore_signals() -> Iterator[None]:
     for number, handler in handlers.items():
         if signal.getsignal(number) is not handler:
             signal.signal(number, handler)
+
+
+@pytest.fixture
+def killed_at_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let nodes of this process leave the log that a kill leaves, which their restart replays."""
+
+    async def skip(*_: object) -> None:
+        pass
+
+    module = 'consensual.raft.driver.background.snapshot_proposals'
+    monkeypatch.setattr(f'{module}.SnapshotProposals.before_stop', skip)
+    monkeypatch.setattr(f'{module}.SHORTEST_INTERVAL', 3600.0)  # also on a slow machine

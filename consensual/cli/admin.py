@@ -106,11 +106,17 @@ def add_to(commands: Any) -> None:
         description='Take a snapshot of the state of the node given by --node, and '
         'compact its log.',
     )
-    parser.add_argument(
+    kinds = parser.add_mutually_exclusive_group()
+    kinds.add_argument(
+        '--all',
+        action='store_true',
+        help='an agreed snapshot: on all members at one entry, if all voters have the same state',
+    )
+    kinds.add_argument(
         '--accept',
         action='store_true',
-        help='also if a command has failed on this node that had succeeded: its effect is then '
-        'lost for good',
+        help='also if a replay has had another effect on this node than the first time: the '
+        'earlier effect is then lost for good',
     )
     add_options(parser, snapshot, timeout=CAPTURE_TIMEOUT, limit=ATTACH_LIMIT)
 
@@ -276,8 +282,10 @@ async def transfer(client: RestClient, options: argparse.Namespace) -> int:
 async def snapshot(client: RestClient, options: argparse.Namespace) -> int:
     """Take a snapshot; print the index of its last entry."""
     query: dict[str, Any] = {'accept': 'true'} if options.accept else {}
-    result = await client.ask('POST', '/snapshot', timeout=options.timeout, **query)
-    print(f'snapshot up to entry {result["snapshot_index"]}')
+    path = '/members/snapshot' if options.all else '/snapshot'
+    result = await client.ask('POST', path, timeout=options.timeout, **query)
+    kind = 'agreed snapshot' if options.all else 'snapshot'
+    print(f'{kind} up to entry {result["snapshot_index"]}')
     return DONE
 
 

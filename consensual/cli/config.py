@@ -398,7 +398,15 @@ class Config:
     changes: tuple[str, ...] = setting(
         TEXTS,
         'feature flags: names for changes in what the commands of your state machine do. Once all '
-        'members have a name, commands find it in `context.changes`. Never remove a name',
+        'members have a name, commands find it in `context.changes`. Never remove a name, except '
+        'to retire it',
+        'NAME',
+        default=(),
+    )
+    retired: tuple[str, ...] = setting(
+        TEXTS,
+        'former feature flags, for which your state machine has only the new behaviour. The node '
+        'does not start if its data begin before one of them was active',
         'NAME',
         default=(),
     )

@@ -167,7 +167,7 @@ def _row(status: Status, cluster: Status) -> tuple[str, ...]:
         kind = 'replica, ' if is_replica(status, cluster) else ''
         return (_name(status['url']), '?', *[''] * 6, kind + printable(status['error']))
     indexes = (str(count_of(status, position)) for position in NUMBER_COLUMNS[1:])
-    notes = [_note(status, cluster), describe_obstacles(status)]
+    notes = [_note(status, cluster), describe_obstacles(status), _describe_replay(status)]
     if failure := status.get('snapshot_failure'):  # older versions do not have it
         notes.append(f'snapshot failed: {failure}')
     if len({each.get('version') for each in cluster['members'] if 'error' not in each}) > 1:
@@ -180,6 +180,18 @@ def _row(status: Status, cluster: Status) -> tuple[str, ...]:
         *indexes,
         printable(', '.join(filter(None, notes))),
     )
+
+
+def _describe_replay(status: Status) -> str:
+    """Return what a restart would apply again, and why. Earlier releases report neither."""
+    count = status.get('commands_to_replay')
+    if not count:
+        return ''
+    text = f'a restart replays {count} {"command" if count == 1 else "commands"}'
+    reason = status.get('no_agreed_snapshot')
+    if reason and status['role'] == 'leader':  # it also knows the objections of the others
+        return f'{text} (no agreed snapshot: {reason})'
+    return text
 
 
 def _note(status: Status, cluster: Status) -> str:

@@ -120,7 +120,7 @@ class Cluster(NodeHandle[S]):
         applied.
     heartbeat: seconds between two messages of the leader; the same on all nodes. Nodes that are far
         apart need a longer heartbeat; a log message then suggests a value.
-    changes, hold, may_fork, expect, remove_after: see `Node.from_url`.
+    changes, retired, hold, may_fork, expect, remove_after: see `Node.from_url`.
     peers_dns: instead of `peers`, a host name with the IP addresses of all processes. They use the
         same port, and have their IP addresses in their URLs. Needs `expect`.
     restore: a file from `consensual backup`. If all peers are empty and have this argument, their
@@ -153,6 +153,7 @@ class Cluster(NodeHandle[S]):
         timeout: float = 5.0,
         heartbeat: float = 0.1,
         changes: Collection[str] = (),
+        retired: Collection[str] = (),
         hold: bool = False,
         verify_every: float | None = None,
         may_fork: bool = False,
@@ -205,6 +206,7 @@ class Cluster(NodeHandle[S]):
                 peers=addresses if peers_dns is None else _peers_in_dns(peers_dns, url),
                 heartbeat=heartbeat,
                 changes=changes,
+                retired=retired,
                 hold=hold,
                 may_fork=may_fork,
                 expect=expect,

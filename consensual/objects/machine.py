@@ -80,6 +80,7 @@ class MethodMachine:
         self.queries: dict[str, Processor] = {}
         self._initial_problem: ValueError | None = None
         self._reported_caches: set[str] = set()
+        self._omitted: set[str] = set()  # the cached properties that captures have left out
         self._attributes = divide(state, self._context_of_hooks)
         self.parts = [part for each in self._attributes.values() for part in each.walk()]
         self.quota = ObjectQuota(self.parts)
@@ -103,6 +104,7 @@ class MethodMachine:
             )
         self.use(None)
         self._replace(self.initial)  # with copies, so that no outside reference can change it
+        self._omitted.clear()  # no command has filled those caches, and the copies have none
 
     def __repr__(self) -> str:
         return f'{type(self).__name__}({self.parts})'
@@ -128,6 +130,7 @@ class MethodMachine:
             environment=describe_context,
             encode_call=self._encode_call,
             overview=self._overview,
+            find_omission=self._find_omission,
             measure=self._monitor.measure,
         )
 
@@ -136,7 +139,7 @@ class MethodMachine:
         """The components of the state, by their prefixes."""
         return self._attributes
 
-    @property
+    @cached_property
     def has_own_snapshots(self) -> bool:
         """Whether a part is stored by its own `snapshot`."""
         return any(attributes.is_own for attributes in self._attributes.values())
@@ -392,7 +395,15 @@ class MethodMachine:
                     f'{first} and {name} are the same object. In a copy, they would be two: give '
                     'each part an object of its own'
                 )
-        return Comparison(owners, on_cache=self._report_cache)
+        return Comparison(owners, on_cache=self._report_cache, on_omission=self._omitted.add)
+
+    def _find_omission(self) -> str:
+        """Return why a snapshot may lack state; see `MachineHooks`."""
+        if self.has_own_snapshots:
+            return 'stores an object by its own snapshot(), which cannot be checked'
+        if self._omitted:
+            return f'leaves the cached_property {min(self._omitted)} out of snapshots'
+        return ''
 
     def _report_cache(self, name: str) -> None:
         if name not in self._reported_caches:

@@ -402,6 +402,8 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     overview: returns the parts, methods and locks of the state machine, as far as it has any.
     measure: takes the time of the cluster's clock. Returns what the parts publish.
     prefers_copy: returns whether an `unshared` snapshot would now cost less than a forked process.
+    find_omission: returns why the snapshots so far may lack state, as a text that follows the id of
+        a node; '' if they are complete. Without this hook, no agreed snapshot is automatic.
     """
 
     shape: str = ''
@@ -412,6 +414,7 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     overview: Callable[[], Overview] = Overview
     measure: Callable[[float], 'list[Metric | Table | Problem]'] = lambda _: []
     prefers_copy: Callable[[], bool] = lambda: False
+    find_omission: Callable[[], str] | None = None
 
 
 def hooks_of(machine: object) -> MachineHooks | None:

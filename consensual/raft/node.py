@@ -42,6 +42,7 @@ from consensual.raft.driver.problems import (
     check_host,
     check_replay,
     check_states,
+    check_timers,
 )
 from consensual.raft.driver.recording import Recorder
 from consensual.raft.driver.reports import Verification
@@ -71,6 +72,7 @@ from consensual.raft.validation import (
     peers_of,
     settings_of,
     with_membership,
+    with_retired,
 )
 
 Consistency = Literal['linearizable', 'local']
@@ -152,6 +154,7 @@ class Node:
         random: Random | None = None,
         recorder: Recorder | None = None,
         changes: Collection[str] = (),
+        retired: Collection[str] = (),
         hold: bool = False,
         may_fork: bool = False,
         expect: int | None = None,
@@ -174,6 +177,7 @@ class Node:
         snapshot_every: number of commands between two snapshots, if the state machine has
             `snapshot` and `restore`. The log keeps that many recent commands, for slow followers.
             Snapshots are more frequent if entries are large, and rarer if the state is large.
+            A number above the default also turns automatic agreed snapshots off.
         peers: all nodes, with this one, that form a new cluster by themselves when they start. Pass
             the same list on every node. A later node needs only itself and one member. Or an async
             function that returns the present list, which the node calls every few seconds; that
@@ -186,6 +190,8 @@ class Node:
         changes: feature flags, names that you give to changes in what your commands do. Command
             handlers find a name in `Context.changes` once all members have it. See
             docs/guides/state-machine.md.
+        retired: former names in `changes`, for which this version has only the new behaviour. If
+            the node's data begin before one was active, its start raises `ProgramOutdated`.
         hold: manual activation. After an upgrade, keep new commands and feature flags inactive
             until `consensual upgrade` is run.
         may_fork: capture a large state in a forked process, on Linux. By default, calls on this
@@ -227,7 +233,7 @@ class Node:
             state_machine=state_machine,
             storage=MemoryStorage() if storage is None else check_storage(storage),
             recorder=recorder,
-            settings=settings,
+            settings=with_retired(settings, retired),
             logger=logger or logging.getLogger('consensual'),
             loop=loop,
             random=Random() if random is None else random,  # noqa: S311 - not used for secrets
@@ -305,8 +311,15 @@ class Node:
     def status(self) -> NodeStatus:
         """The node's current role, term, leader, membership and log indexes."""
         lifecycle, applier, differing = self._lifecycle, self._applier, self._operations.differing
+        reason = None if lifecycle.run is None else lifecycle.run.agreed_snapshots.explain()
         return make_status(
-            self._url, self._address.id, lifecycle.state, applier, lifecycle.failure, differing
+            self._url,
+            self._address.id,
+            lifecycle.state,
+            applier,
+            lifecycle.failure,
+            differing,
+            no_agreed_snapshot=reason,
         )
 
     @property
@@ -369,7 +382,10 @@ class Node:
         return [
             *check_cluster(status, metrics, state),
             *check_states(compared.differing, compared.agreeing),
-            *check_replay(status.id, self._applier.lost_command),
+            *check_replay(status.id, self._applier.changed_past),
+            *check_timers(
+                status.id, self._applier.schedule.timer_actions - self._applier.handlers.keys()
+            ),
             *(() if run is None else run.runtime.workload.inspect(run.runtime.state)),
             *check_host(status.id, self._storage, metrics.snapshot_size),
             *(finding for finding in self.measure_parts() if isinstance(finding, Problem)),
@@ -411,8 +427,10 @@ class Node:
     async def stop(self) -> None:
         """Stop the node. It remains a member, unless it is a replica without a storage.
 
-        A leader first transfers leadership to another voter, which takes at most two election
-        timeouts. Calls that are waiting fail: with `OutcomeUnknown` if their command may still be
+        A voter with a replicated object first proposes an agreed snapshot, and a leader transfers
+        leadership to another voter. Together, that takes at most two election timeouts.
+
+        Calls that are waiting fail: with `OutcomeUnknown` if their command may still be
         applied, else with `NodeStopped`. A running command handler is awaited, not cancelled. Does
         nothing if the node is stopped.
 

@@ -118,6 +118,29 @@ def with_membership(
     )
 
 
+def with_retired(settings: Settings, retired: Collection[str]) -> Settings:
+    """Return the settings with retired flags. For the other members, these are ordinary flags.
+
+    Raises `InvalidParameters`.
+    """
+    is_list = isinstance(retired, Collection) and not isinstance(retired, str)
+    if not is_list or not all(map(_is_flag, retired)):
+        raise InvalidParameters(
+            f'invalid retired {retired!r}: pass a list of names that were in changes before'
+        )
+    program = settings.program
+    if program is None:
+        return settings
+    flags = tuple(sorted({*program.changes, *retired}))
+    return replace(
+        settings, program=replace(program, changes=flags), retired=tuple(sorted({*retired}))
+    )
+
+
+def _is_flag(name: object) -> bool:
+    return isinstance(name, str) and name != '' and not name.startswith('consensual ')
+
+
 def check_voter(voter: bool) -> bool:
     """Return the argument. Raises `InvalidParameters` unless it is a bool: 'false' is true."""
     if type(voter) is not bool:

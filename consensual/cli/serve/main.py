@@ -312,6 +312,7 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
             expect=config.expect,
             remove_after=config.remove_after,
             changes=config.changes,
+            retired=config.retired,
             hold=config.hold,
             voter=not config.replica,
             may_fork=True,

@@ -142,6 +142,7 @@ class Rest:
             web.post('/members/replicas', self._wrap(self._change_replicas, check=operator)),
             web.post('/members/promote', self._wrap(self._change_replicas, check=operator)),
             web.post('/members/demote', self._wrap(self._change_replicas, check=operator)),
+            web.post('/members/snapshot', self._wrap(self._take_agreed_snapshot, check=operator)),
             web.post('/leadership', self._wrap(self.transfer_leadership, check=operator)),
             web.post('/snapshot', self._wrap(self.take_snapshot, check=operator)),
             web.post('/verification', self._wrap(self.verify, check=operator)),
@@ -354,6 +355,12 @@ class Rest:
         operations, is_accepting = self._node.operations, request.query.get('accept') == 'true'
         take = operations.accept_state if is_accepting else operations.take_snapshot
         await _within(timeout, 'the snapshot', take())
+        return json_response({'snapshot_index': self._node.status.snapshot_index})
+
+    async def _take_agreed_snapshot(self, request: web.Request) -> web.StreamResponse:
+        """Not an option of `take_snapshot`: an earlier release would ignore it, and succeed."""
+        timeout = timeout_of(request, VERIFICATION_TIMEOUT, ATTACH_LIMIT)
+        await self._node.operations.take_agreed_snapshot(timeout=timeout)
         return json_response({'snapshot_index': self._node.status.snapshot_index})
 
     async def verify(self, request: web.Request) -> web.StreamResponse:

@@ -244,6 +244,8 @@ class Comparison:
         hashable model in two places, and a model with undeclared attributes.
     allows_shared: the value and its copy can contain the very same object; see `_note_shared`.
     on_cache: gets the name of each `cached_property` whose dict, list or set the copy lacks.
+    on_omission: gets the name of each `cached_property` with any value that may be state. Commands
+        can assign even a number to one, unless its object is frozen.
     """
 
     def __init__(
@@ -253,7 +255,9 @@ class Comparison:
         is_lenient: bool = False,
         allows_shared: bool = True,
         on_cache: Callable[[str], None] = lambda _: None,
+        on_omission: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self._on_omission = on_omission
         self._on_cache = on_cache
         self._places = Places()
         for each, name in (owners or {}).items():
@@ -288,10 +292,12 @@ class Comparison:
             raise ValueError(f'{name} is nested too deeply') from error
 
     def note_caches(self, values: list[Any], stored: Iterable[str] = ()) -> None:
-        """Call `on_cache` for objects of one type. stored: the attributes that the copy has."""
+        """Report the caches of objects of one type. stored: the attributes that the copy has."""
         kind: Any = type(values[0])
         for name in sorted(caches_of(kind).difference(stored)):
-            cached = (getattr(each, '__dict__', {}).get(name) for each in values)
+            cached = [vars(each)[name] for each in values if name in getattr(each, '__dict__', ())]
+            if not all(_is_frozen(kind) and _is_constant(type(each)) for each in cached):
+                self._on_omission(f'{kind.__name__}.{name}')
             if any(isinstance(each, dict | list | set | deque) for each in cached):
                 self._on_cache(f'{kind.__name__}.{name}')
 

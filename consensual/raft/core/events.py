@@ -61,12 +61,14 @@ class SnapshotTaken(Struct, frozen=True, tag=True):
         data is erased, and then the snapshot is ignored.
     index: the index of the last entry that was applied then.
     data, checksum: see `effects.Snapshot`.
+    is_agreed: all voters have that state, and take the same snapshot.
     """
 
     incarnation: Incarnation
     index: int
     data: bytes
     checksum: int
+    is_agreed: bool = False
 
 
 class SnapshotUnreadable(Struct, frozen=True, tag=True):

@@ -35,7 +35,7 @@ from consensual.raft.core.progress import CatchUpRound, Progress
 from consensual.raft.core.roles import Follower, Leader, PendingAttachment
 from consensual.raft.core.routing import is_empty
 from consensual.raft.core.state import State
-from consensual.raft.core.versions import find_incompatible
+from consensual.raft.core.versions import WAY_FORWARD, find_incompatible
 from consensual.raft.errors import (
     InvalidAddress,
     InvalidParameters,
@@ -217,7 +217,7 @@ def _reject_version(
     text = (
         f'{node_id} cannot join, because the cluster uses {missing}, which the program there does '
         'not have. If that program is the new one, undo its change to that. Otherwise start the '
-        'newest version that runs on any member'
+        f'newest version that runs on any member. {WAY_FORWARD}'
     )
     if not attachment.incarnation_to_replace and attachment.heartbeats_left < inf:
         return fail_attachment(state, leader, ProgramOutdated, text)

@@ -91,7 +91,7 @@ def _is_before_versions(state: State, index: int) -> bool:
     return (
         index < latest.index
         and latest.change.program is not None
-        and _configuration_at(state, index).change.program is None
+        and configuration_at(state, index).change.program is None
     )
 
 
@@ -110,7 +110,7 @@ def compact(state: State, event: SnapshotTaken) -> None:
     if _is_before_versions(state, event.index):
         return
     snapshot = make_snapshot(state, event.index, event.data, event.checksum)
-    state.compact(snapshot, _new_base(state, snapshot))
+    state.compact(snapshot, _new_base(state, snapshot, is_agreed=event.is_agreed))
     state.log_message(INFO, f'{state.id} took a snapshot of the entries up to {snapshot.index}')
 
 
@@ -119,7 +119,7 @@ def make_snapshot(state: State, index: int, data: bytes, checksum: int) -> Snaps
 
     index: the index of the last entry that the data covers.
     """
-    configuration = _configuration_at(state, index)
+    configuration = configuration_at(state, index)
     return Snapshot(
         index,
         state.log.term_at(index),
@@ -132,11 +132,12 @@ def make_snapshot(state: State, index: int, data: bytes, checksum: int) -> Snaps
     )
 
 
-def _configuration_at(state: State, index: int) -> ConfigurationEntry:
+def configuration_at(state: State, index: int) -> ConfigurationEntry:
+    """Return the configuration that is in force at an entry of the log."""
     return next(entry for entry in reversed(state.configurations) if entry.index <= index)
 
 
-def _new_base(state: State, snapshot: Snapshot) -> int:
+def _new_base(state: State, snapshot: Snapshot, *, is_agreed: bool) -> int:
     """Return the new `base_index` of the log: the entries up to there are dropped.
 
     It is usually lower than the snapshot's index, because a peer that lacks a few entries should
@@ -150,17 +151,38 @@ def _new_base(state: State, snapshot: Snapshot) -> int:
       Then the base is 38000, and the slow peer gets the snapshot.
 
     Entries that are not durable yet are kept, so that the stored log never has a gap.
+
+    A member that comes later may have other code, so it must not get the entries before an agreed
+    snapshot, or those before a flag that it has retired. For an empty one, dropping entry 1 is
+    enough.
     """
     log, tail_size = state.log, min(MAX_TAIL, state.settings.log_limit or MAX_TAIL)
     tail = max(
         log.first_index_of_last(state.settings.snapshot_every, snapshot.index) - 1,
         log.first_index_within(snapshot.index, tail_size) - 1,
     )
+    if is_agreed and _may_be_resumed_by_non_voter(state, snapshot):
+        tail = snapshot.index
     most = max(log_limit(state), 2 * len(snapshot.data))
     bound = log.first_index_within(snapshot.index, most) - 1
+    program = snapshot.configuration.program
+    if is_agreed or (program is not None and program.changes):
+        bound = max(bound, 1)
     needed = min(_needed_by_peers(state), default=tail)
     base = min(max(min(tail, needed), bound), snapshot.index, state.durability.durable_index)
     return max(base, log.base_index)
+
+
+def _may_be_resumed_by_non_voter(state: State, snapshot: Snapshot) -> bool:
+    """Return whether a node that has not agreed on a snapshot may have a part of this log."""
+    voters = snapshot.configuration.configuration.all_voters
+    first = configuration_at(state, state.log.base_index).index
+    return any(
+        member not in voters
+        for entry in state.configurations
+        if entry.index >= first
+        for member in entry.configuration.members
+    )
 
 
 def _needed_by_peers(state: State) -> list[int]:

@@ -19,7 +19,7 @@ from consensual.raft.core.replication import append_as_leader
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.routing import is_empty
 from consensual.raft.core.state import State
-from consensual.raft.core.versions import Program, extend, find_incompatible
+from consensual.raft.core.versions import Program, extend, find_inactive, find_incompatible
 from consensual.raft.errors import (
     MembershipChangeInProgress,
     NodeNotEmpty,
@@ -77,7 +77,14 @@ def install_backup(state: State, backup: RestoreRequested) -> None:
     if missing := find_incompatible(state.settings.program, backup.program):
         raise ProgramOutdated(
             f'the backup was not restored, because it needs {missing}, which the version on '
-            f'{state.id} does not have: start the version that ran when the backup was made'
+            f'{state.id} does not have: start the version that ran when the backup was made, or '
+            'convert the backup by `migrate_backup`'
+        )
+    if flag := find_inactive(state.settings.retired, backup.program):
+        raise ProgramOutdated(
+            f'the backup was not restored, because it is from before the flag {flag!r}, which the '
+            f'version on {state.id} has retired: start a version with that name in `changes`, or '
+            'convert the backup by `migrate_backup`'
         )
     state.enter_term(max(state.current_term, backup.term))
     no_members = Reconfiguration(Configuration(), program=backup.program)

@@ -34,8 +34,11 @@ from consensual.raft.core.roles import Detached, Follower, Leader, Role
 from consensual.raft.core.sessions import CAPACITY
 from consensual.raft.core.snapshot_data import MemoryBuffer, SnapshotBuffer
 from consensual.raft.core.snapshot_transfer import IncomingSnapshot
-from consensual.raft.core.versions import Program, find_incompatible
+from consensual.raft.core.versions import WAY_FORWARD, Program, find_inactive, find_incompatible
 from consensual.raft.errors import ProgramOutdated, StorageCorrupted
+
+SNAPSHOT_EVERY = 10_000
+"""The default of `Settings.snapshot_every`."""
 
 REPLICA_CHANGE = 'replicas'
 """The name of every change that only adds or removes replicas; see `replicas`."""
@@ -76,6 +79,7 @@ class Settings(Struct, frozen=True):
     leaves_at_stop: as a replica, this node leaves its cluster when it stops.
     replica_timeout: time without a reply after which the leader removes a replica.
     has_files: False if this node was given no storage, so that its data end with its process.
+    retired: the feature flags of `program` for which this node has only the new behaviour.
     """
 
     heartbeat: float
@@ -84,7 +88,7 @@ class Settings(Struct, frozen=True):
     message_limit: int = 1 << 18
     in_flight_limit: int = 16
     uncommitted_limit: int = 1 << 26
-    snapshot_every: int = 10_000
+    snapshot_every: int = SNAPSHOT_EVERY
     chunk_limit: int = 1 << 15
     chunks_in_flight: int = 8
     peers: tuple[Address, ...] = ()
@@ -106,6 +110,7 @@ class Settings(Struct, frozen=True):
     leaves_at_stop: bool = False
     replica_timeout: float = 60.0
     has_files: bool = True
+    retired: tuple[str, ...] = ()
 
 
 class Discovery(Struct):
@@ -477,12 +482,29 @@ class State:
                 f'{self.id} cannot go on: its cluster uses {missing} since log entry '
                 f'{latest.index}, and the version here does not have it. Nothing was lost. If this '
                 'version is the new one, undo its change to that. Otherwise start the newest '
-                'version that runs on any member'
+                f'version that runs on any member. {WAY_FORWARD}'
             )
+        self._check_retired()
         self.latest_configuration = latest
         self.release = 1 if latest.change.program is None else latest.change.program.release
         self.voter_groups = self.configuration.voter_groups
         self._find_committed_configuration()
+
+    def _check_retired(self) -> None:
+        """Raise `ProgramOutdated` if a replay could need the old behaviour of a retired flag."""
+        if self.snapshot is not None:
+            first = self.snapshot.configuration
+        elif len(self.configurations) > 1:
+            first = self.configurations[1].change
+        else:
+            return
+        if flag := find_inactive(self.settings.retired, first.program):
+            raise ProgramOutdated(
+                f'{self.id} cannot go on: this version has retired {flag!r}, but its data begin '
+                'before that flag was active. Nothing was lost. Run a version with that name in '
+                '`changes` on all members. Once it is active, run `consensual snapshot --all`, '
+                'then start this version. In development, start with an empty data directory'
+            )
 
     def _find_committed_configuration(self) -> None:
         committed = next(

@@ -45,6 +45,15 @@ LEASES = 3
 REPLICAS = 4
 """The first protocol version that has replicas."""
 
+AGREED_SNAPSHOTS = 5
+"""The first protocol version that has agreed snapshots."""
+
+WAY_FORWARD = (
+    'To keep such an edit in development, start with an empty data directory. In production, keep '
+    "a flag's name in `retired`, and rename, retype or drop anything else by `migrate_backup`"
+)
+"""What to do with a version that lacks something of the active one on purpose."""
+
 REPLICAS_INACTIVE = (
     f'replicas need consensual {REPLICAS}, which is not active yet: start the newest release on '
     'all members, then run `consensual upgrade`'
@@ -104,6 +113,11 @@ def find_missing(version: Program | None, active: Program | None) -> str:
 def find_incompatible(version: Program | None, active: Program | None) -> str:
     """Like `find_missing`, but only what keeps a node with `version` from running."""
     return find_missing(version and _with_commands(version, active), active)
+
+
+def find_inactive(flags: Collection[str], active: Program | None) -> str:
+    """Return the first of these feature flags that is not active; '' if all are."""
+    return next((name for name in flags if name not in changes_of(active)), '')
 
 
 def _with_commands(version: Program, active: Program | None) -> Program:

@@ -2,8 +2,8 @@
 
 `stop` does the following, in this order:
 
-1. While the node still works as usual, it records the time, and a leader hands over.
-   A replica without a storage tells the leader that it leaves.
+1. While the node still works as usual, it records the time, a voter proposes an agreed snapshot,
+   and a leader hands over. A replica without a storage tells the leader that it leaves.
 2. From now on every new call raises `NodeStopped`, and all waiting calls fail.
 3. Messages to other nodes are cancelled. The write in progress completes, and the rest of the
    log is written.
@@ -21,11 +21,13 @@ from typing import Any
 
 from consensual._host.owning_loop import OwningLoop, wrong_loop_error
 from consensual.raft.core.state import State
+from consensual.raft.driver.background.agreed_snapshots import AgreedSnapshots
 from consensual.raft.driver.background.backlog import BacklogReporter
 from consensual.raft.driver.background.divergence import Divergence
 from consensual.raft.driver.background.expiry import ExpiryRequests
 from consensual.raft.driver.background.joining import Joining
 from consensual.raft.driver.background.results import RetainedResults
+from consensual.raft.driver.background.snapshot_proposals import SnapshotProposals
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.upgrades import Upgrades
 from consensual.raft.driver.background.verification import Verifier
@@ -62,6 +64,11 @@ class Run:
         self.backlog_reporter = BacklogReporter(runtime)
         self.verifier = Verifier(runtime, commands, reports)
         self.upgrades = Upgrades(runtime, reports, self.verifier, self.membership_requests)
+        self.agreed_snapshots = AgreedSnapshots(runtime, reports, self.verifier, self.snapshotter)
+        self.snapshot_proposals = SnapshotProposals(
+            runtime, self.agreed_snapshots, reports, self.verifier, self.read_requests
+        )
+        reports.explain_no_agreed_snapshot = self.agreed_snapshots.explain
         runtime.make_report = reports.encode
         runtime.applier.session_limit = runtime.settings.session_limit
         # Components that add or count commands come before `command_requests`, which sends them.
@@ -69,6 +76,7 @@ class Run:
             runtime.workload,
             self.verifier,
             Divergence(runtime, reports, self.verifier, self.snapshotter),
+            self.agreed_snapshots,
             self.expiry_requests,
             self.retained_results,
             self.round_requests,
@@ -231,6 +239,7 @@ class Lifecycle:
             raise
         else:
             run.backlog_reporter.handle_loaded()
+            run.snapshot_proposals.start()
             self.run = run
             for future in self._awaiting_run:
                 if not future.done() and future.get_loop() is loop:
@@ -252,7 +261,7 @@ class Lifecycle:
             return
         try:
             await run.expiry_requests.record_time()
-            await self._hand_over(run)
+            await self._agree_and_hand_over(run)
             await self._leave(run)
         finally:
             # The node accepted calls during the transfer. Calls that arrive from now on must fail
@@ -260,18 +269,30 @@ class Lifecycle:
             self._stopped_by = self._stopped_by or self._stopped_error()
             await self._shut_down(run)
 
-    async def _hand_over(self, run: Run) -> None:
+    async def _agree_and_hand_over(self, run: Run) -> None:
+        """Do both within two election timeouts. A leader agrees only in the first one."""
+        runtime = run.runtime
+        election_timeout = runtime.settings.election_timeout
+        deadline = runtime.loop.time() + 2 * election_timeout
+        reserved = (
+            election_timeout if _must_hand_over(runtime.state) else runtime.settings.heartbeat
+        )
+        await run.snapshot_proposals.before_stop(deadline - reserved)
+        await run.agreed_snapshots.leave()  # takes a heartbeat at most
+        await self._hand_over(run, deadline - runtime.loop.time())
+        await run.snapshot_proposals.finish_storing(deadline)
+
+    async def _hand_over(self, run: Run, timeout: float) -> None:
         """If this node is the leader, transfer leadership (thesis §3.10).
 
         Without a transfer, the other nodes would elect a leader only after an election timeout. If
         the transfer fails, the node stops without it.
         """
-        state = run.runtime.state
-        if state.leader == state.id and len(state.configuration.voters) > 1:
+        if _must_hand_over(run.runtime.state) and timeout > 0:
             try:
                 await run.membership_requests.transfer(
                     target='',  # any voter
-                    timeout=2 * run.runtime.settings.election_timeout,
+                    timeout=timeout,
                 )
             except ConsensualError as error:
                 self._logger.info(
@@ -305,6 +326,10 @@ class Lifecycle:
 
     def _wrong_loop_error(self) -> WrongLoop:
         return wrong_loop_error(self._name, None if self.run is None else self.run.owning_loop)
+
+
+def _must_hand_over(state: State) -> bool:
+    return state.leader == state.id and len(state.configuration.voters) > 1
 
 
 def _retrieve_exception(task: 'Task[None]') -> None:

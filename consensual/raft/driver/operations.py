@@ -201,11 +201,25 @@ class Operations:
         run = await self._running('take_snapshot')
         await run.snapshotter.take()
 
-    async def accept_state(self) -> None:
-        """Keep this node's state, although a command has failed here that had succeeded.
+    async def take_agreed_snapshot(self, *, timeout: float = VERIFICATION_TIMEOUT) -> None:
+        """Let all members take a snapshot at one entry, if all voters have the same state there.
 
-        This ends the problem 'replay', and takes a snapshot. **The effect of that command is then
-        lost for good.** A state machine without snapshots reports it again after the next restart.
+        Returns when all voters have stored it. No restart then applies a command again that was
+        completed before the call. Calls wait on all members while a large state is captured.
+
+        timeout: seconds.
+
+        Raises `SnapshotFailed` with the reason why there is none, `SnapshotUnsupported`, `NotInUse`
+        until protocol version 5 is active, `NoLeader`, `NotMember` and `OutcomeUnknown`.
+        """
+        run = await self._running('take_agreed_snapshot')
+        await run.snapshot_proposals.take(check_timeout(timeout))
+
+    async def accept_state(self) -> None:
+        """Keep this node's state, although the log has had another effect here than before.
+
+        This ends the problem 'replay', and takes a snapshot. **The earlier effect is then lost for
+        good.** A state machine without snapshots reports it again after the next restart.
 
         Raises `SnapshotFailed`.
         """

@@ -14,7 +14,7 @@ from consensual._host.resources import measure_memory_use
 from consensual.raft.core.departure import OTHER_CLUSTER_ADVICE, describe_other_cluster
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import Settings, State
-from consensual.raft.driver.apply.failures import ADVICE, Failure
+from consensual.raft.driver.apply.failures import ChangedPast
 from consensual.raft.driver.metrics import NodeMetrics
 from consensual.raft.driver.status import NodeStatus
 from consensual.raft.interfaces import MeasuredStorage, SnapshotStreaming, Storage, WatchedStorage
@@ -32,7 +32,7 @@ SILENCE = 5
 
 
 LOST_COMMAND = 'replay'
-"""The kind of problem of a node on which a command has failed that had succeeded."""
+"""The kind of problem of a node on which the log has had another effect than before."""
 
 
 def check_cluster(
@@ -71,10 +71,21 @@ def check_states(differing: tuple[URL, ...], agreeing: tuple[URL, ...]) -> Itera
         yield Problem('state', text, 'For advice, run: consensual verify')
 
 
-def check_replay(name: str, lost: Failure | None) -> Iterator[Problem]:
-    """Yield the problem of the node with that id if it has lost a command; see `apply.failures`."""
-    if lost is not None:
-        yield Problem(LOST_COMMAND, lost.describe_loss(name), ADVICE)
+def check_replay(name: str, past: ChangedPast | None) -> Iterator[Problem]:
+    """Yield the problem of the node with that id if its past has changed; see `apply.failures`."""
+    if past is not None:
+        yield Problem(LOST_COMMAND, past.describe(name), past.advice)
+
+
+def check_timers(name: str, missing: Iterable[str]) -> Iterator[Problem]:
+    """Yield a problem for each command that a timer needs, and the node with that id lacks."""
+    for action in sorted(missing):
+        yield Problem(
+            'timer',
+            f'A timer needs the command {action!r}, which {name} lacks. That node stops when the '
+            'timer is due.',
+            'Put the command back until its last timer has run, or cancel these timers.',
+        )
 
 
 def _why_unavailable(status: NodeStatus) -> Problem | None:

@@ -5,7 +5,7 @@ and commits for its report only while reports are requested.
 """
 
 from asyncio import AbstractEventLoop, Future, wait
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any
 
@@ -164,7 +164,10 @@ class Verification(Struct, frozen=True):
         """What to do if states differ; '' if they do not."""
         if not self.differing:
             return ''
-        cause = 'A command is not deterministic. Correct it first, or the states will differ again.'
+        cause = (
+            'A command is not deterministic, or was edited without a flag in `changes`. Correct it '
+            'first, or the states will differ again.'
+        )
         if not self.agreeing:
             return f'{cause} Then choose one replica, and restore it on all members: see {_GUIDE}'
         return (
@@ -198,6 +201,9 @@ class MemberReport(Struct, frozen=True):
         the storage does not tell.
     memory_limit: bytes of memory that its process may use; None if that is not known.
     problems: see `Node.problems`.
+    keeps_log: its state may lack a write. None before protocol version 5: the problem 'replay'
+        always means that there.
+    agreed_index: the last entry of the latest snapshot that it has stored as agreed, or restored.
     """
 
     error: str = ''
@@ -215,6 +221,8 @@ class MemberReport(Struct, frozen=True):
     is_held: bool = False
     memory_limit: int | None = None
     problems: tuple[Problem, ...] = ()
+    keeps_log: bool | None = None
+    agreed_index: int = 0
 
 
 def for_users(report: MemberReport) -> MemberReport:
@@ -231,6 +239,8 @@ class MemberReports:
     """Makes this node's own report, and collects the reports of all members.
 
     digests, verification: fields of this node's own report, which `Verifier` sets.
+    agreed_index: another one, which `AgreedSnapshots` sets.
+    explain_no_agreed_snapshot: returns that field of this node's status.
     latest, rounds: the reports that were collected last, and the number of collections so far.
         `latest` leaves out silent replicas, because no activation waits for them.
     is_awaited: a call waits for the next collection, which `Upgrades` starts.
@@ -242,6 +252,8 @@ class MemberReports:
         self.digests: dict[int, StateDigest] = {}
         self.verification: Verification | None = None
         self.latest: Mapping[Member, MemberReport] = {}
+        self.agreed_index = 0
+        self.explain_no_agreed_snapshot: Callable[[], str | None] = lambda: None
         self.rounds = 0
         self.is_awaited = False
         self._started_at = runtime.loop.time()
@@ -256,7 +268,14 @@ class MemberReports:
     def make(self) -> MemberReport:
         """Return this node's own report."""
         runtime, state = self._runtime, self._runtime.state
-        status = make_status(URL(runtime.address.url), state.id, state, runtime.applier, None)
+        status = make_status(
+            URL(runtime.address.url),
+            state.id,
+            state,
+            runtime.applier,
+            None,
+            no_agreed_snapshot=self.explain_no_agreed_snapshot(),
+        )
         metrics = measure_node(state, runtime.settings.election_timeout, runtime.loop.time())
         # Between nodes, the indexes are those of entries, as earlier releases expect.
         entry_indexes = {
@@ -282,6 +301,8 @@ class MemberReports:
             is_held=runtime.settings.is_held,
             memory_limit=None if memory_use is None else memory_use.limit,
             problems=tuple(self._find_problems()),
+            keeps_log=runtime.applier.lost_command is not None,
+            agreed_index=self.agreed_index,
         )
 
     async def collect(self, *, replicas: bool = True) -> dict[URL, MemberReport]:
@@ -302,15 +323,7 @@ class MemberReports:
         # A new learner does not know the members until it has received the log or a snapshot.
         if not runtime.state.is_attached or not members:
             return {me: self.make()}
-        replies = {member: runtime.loop.create_future() for member in members}
-        for member, reply in replies.items():
-            if is_silent_replica(runtime.state, member):
-                reply.set_result(None)
-            else:
-                runtime.send_to_member(member, GetReport, partial(_set_reply, reply))
-        # A node that stops does not call back, so do not wait without a limit.
-        await wait(replies.values(), timeout=2 * runtime.settings.election_timeout)
-        reports = {member: _read_reply(reply) for member, reply in replies.items()}
+        reports = await self.collect_from(members)
         if replicas:
             self.latest = {
                 member: report
@@ -319,6 +332,19 @@ class MemberReports:
             }
             self.rounds += 1
         return reports
+
+    async def collect_from(self, members: Collection[Member]) -> Mapping[Member, MemberReport]:
+        """Return the reports of some members, at least one."""
+        runtime = self._runtime
+        replies = {member: runtime.loop.create_future() for member in members}
+        for member, reply in replies.items():
+            if is_silent_replica(runtime.state, member):
+                reply.set_result(None)
+            else:
+                runtime.send_to_member(member, GetReport, partial(_set_reply, reply))
+        # A node that stops does not call back, so do not wait without a limit.
+        await wait(replies.values(), timeout=2 * runtime.settings.election_timeout)
+        return {member: _read_reply(reply) for member, reply in replies.items()}
 
 
 def _set_reply(future: 'Future[Reply | None]', _: Request, reply: Reply | None) -> None:

@@ -68,6 +68,9 @@ class NodeStatus(Struct, frozen=True):
     last_count, commit_count, applied_count: the same as the indexes of these names.
     snapshot_failure: why the latest snapshot failed or was rejected, so that the log keeps growing.
         None again after the next snapshot that succeeds.
+    commands_to_replay: the commands and timers since the latest snapshot, which a restart would
+        apply again. Renewals of leases do not count.
+    no_agreed_snapshot: why no agreed snapshot covers them; None if nothing is known to prevent one.
     """
 
     url: URL
@@ -95,6 +98,8 @@ class NodeStatus(Struct, frozen=True):
     applied_count: int = 0
     snapshot_failure: str | None = None
     replicas: tuple[URL, ...] = ()
+    commands_to_replay: int = 0
+    no_agreed_snapshot: str | None = None
 
     @property
     def protocol_version(self) -> int:
@@ -111,12 +116,14 @@ def make_status(
     applier: 'Applier',
     failure: Exception | None,
     differing: tuple[URL, ...] = (),
+    *,
+    no_agreed_snapshot: str | None = None,
 ) -> NodeStatus:
     """Return the status of a node.
 
     state: the state of the Raft core; None if the node is not running.
     failure: the error that stopped the node, if any.
-    differing: see `NodeStatus`.
+    differing, no_agreed_snapshot: see `NodeStatus`.
     """
     failure_text = f'{type(failure).__name__}: {failure}' if failure is not None else None
     applied_count = applier.applied_count
@@ -158,6 +165,8 @@ def make_status(
         applied_count=applied_count,
         snapshot_failure=applier.captures.snapshot_failure,
         replicas=_urls(replicas),
+        commands_to_replay=applier.checksums.count - applier.covered_count,
+        no_agreed_snapshot=no_agreed_snapshot if state.is_attached else None,
     )
 
 

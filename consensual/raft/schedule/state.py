@@ -15,7 +15,7 @@ Nobody can renew a lease while there is no leader, so that time does not count f
 deadlines are stored without it (`Context.lease_time`), and one addition postpones them all.
 """
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import islice, takewhile
@@ -137,6 +137,7 @@ class Schedule:
         self.downtime = 0.0
         self._timers: SortedKeys[Timer] = SortedKeys((), _LOWEST)
         self._timers_by_key: dict[str, Timer] = {}
+        self._timers_by_action: Counter[str] = Counter()
         self._timer_count = self._timers_size = 0
         self._serial = 0  # 0 without timers, because a snapshot leaves out an empty schedule
         # The deadlines of leases are apart from the timers: they promise only "not before".
@@ -162,6 +163,11 @@ class Schedule:
     def timer_count(self) -> int:
         """The number of timers that wait."""
         return self._timer_count
+
+    @property
+    def timer_actions(self) -> set[str]:
+        """The names of the commands for which timers wait."""
+        return {action for action, count in self._timers_by_action.items() if count}
 
     @property
     def lease_count(self) -> int:
@@ -253,6 +259,7 @@ class Schedule:
         """Remove a timer that waits."""
         self._timers.remove(timer)
         self._timer_count -= 1
+        self._timers_by_action[timer.action] -= 1
         self._timers_size -= timer.size
         if timer.key is not None:
             del self._timers_by_key[timer.key]
@@ -262,6 +269,7 @@ class Schedule:
     def _add_timer(self, timer: Timer) -> None:
         self._timers.add(timer)
         self._timer_count += 1
+        self._timers_by_action[timer.action] += 1
         self._timers_size += timer.size
         if timer.key is not None:
             self._timers_by_key[timer.key] = timer

@@ -9,6 +9,7 @@ Annotations and values are Python expressions, so that each process can make its
 
 import asyncio
 import json
+import os
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Sequence
@@ -228,6 +229,9 @@ async def replicate(folder: Path, *, is_writing: bool) -> None:
                 part, expected = getattr(node.state, name), exactly([*map(evaluate, values)])
                 assert exactly(await part.get()) == expected, (annotation, values)
                 assert exactly(part.values) == expected, (annotation, values)
+        print_snapshots(folder)
+        sys.stdout.flush()
+        os._exit(0)  # a clean stop would take a snapshot, and leave nothing to replay
 
 
 async def add(part: Any, values: list[str]) -> None:
@@ -244,4 +248,3 @@ def print_snapshots(folder: Path) -> None:
 
 if __name__ == '__main__':
     asyncio.run(replicate(Path(sys.argv[2]), is_writing=sys.argv[1] == 'write'))
-    print_snapshots(Path(sys.argv[2]))

@@ -156,6 +156,7 @@ async def call_in_all_ways(cluster: Any, client: Any, web: Any, name: str, value
         assert exactly(local.values[-1]) == expected
 
 
+@pytest.mark.usefixtures('killed_at_stop')
 def test_values_survive_every_way_to_call_and_a_restart(tmp_path: Path) -> None:
     cases = {f'part{number}': case for number, case in enumerate(draw_cases())}
     holders = {name: type(make_holder(evaluate(case[0]))) for name, case in cases.items()}

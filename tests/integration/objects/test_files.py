@@ -24,6 +24,7 @@ from tests.unit.objects.stock import Stock
 pytestmark = pytest.mark.asyncio
 
 
+@pytest.mark.usefixtures('killed_at_stop')
 async def test_node_continues_from_its_files(tmp_path: Path) -> None:
     """They contain a snapshot and later commands."""
     async with one_node(Stock(), tmp_path / 'new') as cluster:

@@ -27,6 +27,7 @@ from consensual.raft.core import command_batches, messages
 from consensual.raft.core.log import Entry
 from consensual.raft.driver.apply.failures import FailureRecord
 from consensual.raft.driver.apply.snapshot_codec import StoredSession
+from consensual.raft.driver.background import agreement
 from consensual.raft.driver.background.verification import MARKER
 from consensual.raft.driver.reports import MemberReport
 from consensual.raft.driver.status import NodeStatus
@@ -56,6 +57,8 @@ ROOTS = (
     *get_args(StoredRecord),
     MemberReport,
     FailureRecord,
+    agreement.Proposal,
+    agreement.Answer,
     NodeStatus,
     Transaction,
     *get_args(protocol.Request),
@@ -116,7 +119,13 @@ def take_inventory() -> Inventory:
         'message versions': [str(messages.PROTOCOL_VERSION)],
         'connections': [upgrade.PROTOCOL],
         'proofs of the peer token': [handshake.VERSION],
-        'commands of each node': [MARKER, command_batches.ACTION, *ManualScheduler({}).commands],
+        'commands of each node': [
+            MARKER,
+            agreement.CAPTURE,
+            agreement.DIGEST,
+            command_batches.ACTION,
+            *ManualScheduler({}).commands,
+        ],
         'commands of KeyValueStore': _commands(KeyValueStore().processors),
         'commands of Lock': _commands(Lock().processors),
         'commands of Cluster': _commands(

@@ -98,6 +98,22 @@ async def test_status_skips_unreachable_nodes(capsys: Output) -> None:
     assert f'{dead} cannot be reached' in capsys.readouterr().err
 
 
+async def test_snapshot_on_all_members_ends_the_replay_that_status_shows(capsys: Output) -> None:
+    async with cluster_served(3) as nodes:
+        at_follower = '--node', nodes[1].url
+        await nodes[0].execute('put', {'key': 'a', 'value': 1})
+        assert await consensual('status', *at_follower) == 0
+        assert '(no agreed snapshot: ' in capsys.readouterr().out
+        assert await consensual('snapshot', '--all', *at_follower) == 0
+        (index,) = {node.status.snapshot_index for node in nodes}
+        assert capsys.readouterr().out == f'agreed snapshot up to entry {index}\n'
+        assert await consensual('status', *at_follower) == 0
+        assert 'replays' not in capsys.readouterr().out
+        await nodes[2].stop()
+        assert await consensual('snapshot', '--all', *at_follower) != 0
+        assert f'{nodes[2].status.id} does not reply' in capsys.readouterr().err
+
+
 async def test_commands_change_the_membership_and_the_leader(capsys: Output) -> None:
     async with nodes_served(3) as nodes:
         first, second, third = (node.url for node in nodes)

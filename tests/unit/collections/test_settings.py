@@ -31,6 +31,7 @@ def with_queue(path, attempts, *more):
 @pytest.mark.more
 @pytest.mark.parametrize('path', ['jobs', 'branch.jobs'])
 @pytest.mark.parametrize('is_added', [False, True])
+@pytest.mark.usefixtures('killed_at_stop')
 async def test_changed_setting_is_named_and_does_not_change_a_replay(
     path, is_added, tmp_path, caplog
 ):

@@ -40,6 +40,7 @@ class Shop:
 
 
 @pytest.mark.more
+@pytest.mark.usefixtures('killed_at_stop')
 async def test_release_with_a_new_command_can_be_rolled_back_until_that_is_called(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -56,6 +57,7 @@ async def test_release_with_a_new_command_can_be_rolled_back_until_that_is_calle
 
 
 @pytest.mark.more
+@pytest.mark.usefixtures('killed_at_stop')
 async def test_release_after_a_rollback_can_add_other_things(tmp_path: Path) -> None:
     """The log keeps the command that was rolled back."""
 
@@ -76,6 +78,7 @@ async def test_release_after_a_rollback_can_add_other_things(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize(('first', 'later'), [(4, 28), (28, 4)])
+@pytest.mark.usefixtures('killed_at_stop')
 async def test_decimal_context_of_the_cluster_outlives_that_of_the_process(
     first: int, later: int, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -256,6 +256,7 @@ def test_no_later_member_can_take_the_records_without_a_tag() -> None:
 
 
 @pytest.mark.more
+@pytest.mark.usefixtures('killed_at_stop')
 def test_queue_gains_a_second_kind_of_job(tmp_path: Path) -> None:
     async def run() -> None:
         async with one_node(Queue[Mail](), tmp_path) as cluster:

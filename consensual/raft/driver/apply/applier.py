@@ -32,7 +32,7 @@ from consensual.raft.driver.apply.capture import Capture, StateCaptures
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import EntryCommands
-from consensual.raft.driver.apply.failures import Failure, Failures
+from consensual.raft.driver.apply.failures import ChangedPast, Failures
 from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
 from consensual.raft.driver.apply.snapshot_codec import (
     DecodedSnapshot,
@@ -119,6 +119,7 @@ class Applier:
 
     applied_index: the index of the last entry that was applied.
     restored_index: the index of the last entry in the latest snapshot that was restored.
+    covered_count: `OutcomeChecksums.count` at the entry of the latest snapshot.
     resets: how often the state was erased.
     handlers: the command handlers by command name, with their options, and the built-in ones.
     schema: see `Scheduler.own_schema`.
@@ -141,7 +142,7 @@ class Applier:
         on_failure: Callable[[ConsensualError], None],
         schema: str = '',
     ) -> None:
-        self.applied_index = self.restored_index = self.resets = 0
+        self.applied_index = self.restored_index = self.covered_count = self.resets = 0
         self.fatal_error: ConsensualError | None = None
         self.is_suspect = False
         self.components: Sequence[Component] = ()
@@ -193,8 +194,13 @@ class Applier:
         return self._sessions.batched
 
     @property
-    def lost_command(self) -> Failure | None:
-        """A command that has failed on this node although it had succeeded; see `failures`."""
+    def changed_past(self) -> ChangedPast | None:
+        """How a replay has differed from the first time; see `failures`."""
+        return self.checksums.failures.changed_past
+
+    @property
+    def lost_command(self) -> ChangedPast | None:
+        """`changed_past` if the state may lack a write, so that the log must be kept."""
         return self.checksums.failures.lost
 
     @property
@@ -267,6 +273,7 @@ class Applier:
         self._sessions, self._scheduler.schedule = Sessions(), Schedule()
         self.checksums.begin(None, protocol_version=1)
         self.checksums.failures = Failures()
+        self.covered_count = self.checksums.count
         try:
             self.machine.reset()
         except Exception as error:  # noqa: BLE001 - user code; the state is undefined now
@@ -327,6 +334,7 @@ class Applier:
         self._commands = None  # not earlier: if a restore is cancelled, the batch goes on
         self.applied_index = self.restored_index = snapshot.index
         self.checksums.failures.begin(self.applied_count)
+        self.covered_count = self.checksums.count
         for component in self.components:
             component.was_restored(snapshot.index, self._sessions.by_id)
         self._report_configuration(snapshot.configuration_index, snapshot.configuration)

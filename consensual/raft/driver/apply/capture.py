@@ -116,7 +116,7 @@ class StateCaptures:
         spool: a new one. It takes the output, or the lines that wait for the job.
         before, after: lines around those of the state. No command is applied until all lines of
             `before` are read.
-        only_small: raise `StateTooLarge` if the state exceeds `SMALL_SIZE`.
+        only_small: raise `StateTooLarge` if the state or `before` exceeds `SMALL_SIZE`.
 
         Raises `SnapshotUnsupported` and `SnapshotFailed`. The future can raise the latter, too.
         """
@@ -140,11 +140,14 @@ class StateCaptures:
     ) -> 'Future[Capture]':
         loop = get_running_loop()
         current, copied, is_slow = self._machine.read_state(can_fork=self._can_fork)
-        current, copied = chain(before, current), chain(copied, after)
+        copied = chain(copied, after)
         if only_small:
             if is_slow:
                 raise StateTooLarge
-            current, copied = _only_small(chain(current, copied)), iter(())
+            before = _only_small(before)
+            current = _only_small(chain(current, copied))
+            copied = iter(())
+        current = chain(before, current)
         end = loop.time() + SLICE_TIME
         lines: list[bytes] = []
         for line in () if is_slow else chain(current, copied):

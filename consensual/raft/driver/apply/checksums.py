@@ -30,7 +30,7 @@ from zlib import adler32, crc32
 
 from msgspec import Struct, json
 
-from consensual.raft.driver.apply.failures import FailureRecord, Failures
+from consensual.raft.driver.apply.failures import Failure, FailureRecord, Failures
 from consensual.raft.handlers import Outcome, declared_in
 
 CONSTANTS = frozenset({type(None), bool, int, float})
@@ -76,6 +76,7 @@ class OutcomeChecksums:
     failures: which commands have failed. Only used if `has_failure_records`.
     uncompared: the names of the commands whose outcomes are left out.
     on_outcome: called once there are new results and `is_watched` is False, which then turns True.
+    on_failure: called for each command that has failed, after `failures` has it.
     on_process_error: called when a command raised an error that may be local, like `MemoryError`.
     """
 
@@ -86,12 +87,23 @@ class OutcomeChecksums:
         self.is_watched = True
         self.on_outcome: Callable[[], None] = lambda: None
         self.on_process_error: Callable[[], None] = lambda: None
+        self.on_failure: Callable[[Failure], None] = lambda _: None
+        self._count = 0  # without `results`
         self._sums: dict[str, int] = {}
         self._needs_record = False
         self._batch_end = 0
         self._is_protocol_2 = False
         self._start: int | None = None  # None if the node has not applied the whole interval
         self._ended: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
+
+    @property
+    def count(self) -> int:
+        """How many commands and timers this node has ever applied, without `uncompared` ones."""
+        count = self._count
+        for action, results in self.results.items():
+            if action not in self.uncompared:
+                count += len(results)
+        return count
 
     @property
     def is_empty(self) -> bool:
@@ -107,8 +119,10 @@ class OutcomeChecksums:
         if outcome.error is not None:
             cause = outcome.error.__cause__ or outcome.error
             self.results[action].append(type(cause).__name__ if self._is_protocol_2 else 'failed')
-            if self.has_failure_records and action not in self.uncompared:
-                self.failures.add(number, action, cause)
+            if action not in self.uncompared:
+                if self.has_failure_records:
+                    self.failures.add(number, action, cause)
+                self.on_failure(Failure(number, action, type(cause).__name__))
             if _is_of_process(cause):
                 self.on_process_error()
             return len(str(outcome.error)) + len(declared_in(outcome.error))
@@ -142,6 +156,7 @@ class OutcomeChecksums:
     def _end_batch(self) -> None:
         self._drop_uncompared()
         for action, results in self.results.items():
+            self._count += len(results)
             try:
                 text = _encode(results)[1:-1]
             except (ValueError, OverflowError):
@@ -155,6 +170,7 @@ class OutcomeChecksums:
 
         protocol_version: the one that is active from now on.
         """
+        self._count = self.count
         self._is_protocol_2 = protocol_version == 2
         self._needs_record = self.has_failure_records and index is not None and not self.is_empty
         self.has_failure_records = protocol_version >= 4

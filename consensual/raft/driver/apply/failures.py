@@ -1,4 +1,4 @@
-"""Notices that a command fails which had succeeded, so that no snapshot makes its loss final.
+"""Notices that a replay changes which commands fail, so that no snapshot makes that final.
 
 An exception is the outcome of a command. But it can come from the process, like a `MemoryError`
 when a restart applies the log again. Then the state lacks an acknowledged write, perhaps on all
@@ -9,8 +9,11 @@ nodes alike. So from protocol version 4 on, the log records which commands have 
     12  add        failed
     13  @outcomes  of the commands after 10, up to 12, only 12 has failed
 
-If 11 fails after a restart, it is *lost*. A record names single commands, so it also serves a node
-whose snapshot covers a part of its range. If two records cover a command, the first one counts.
+If 11 fails after a restart, it is *lost*. If 12 succeeds, it is *revived*. If the node was killed
+before entry 13, the failure of either is *doubted*: nothing shows what its caller was told.
+
+A record names single commands, so it also serves a node whose snapshot covers a part of its range.
+If two records cover a command, the first one counts.
 """
 
 import zlib
@@ -18,6 +21,7 @@ from collections import deque
 from collections.abc import Iterable
 from functools import cached_property
 from itertools import accumulate, pairwise
+from logging import Logger
 from typing import NamedTuple
 
 from msgspec import Struct, json
@@ -25,10 +29,9 @@ from msgspec import Struct, json
 LIMIT = 100_000
 """Failures that wait for a record. Beyond that, the oldest commands get none."""
 
-ADVICE = (
-    'Remove the cause, then start its process again: that applies the log again. To give up the '
-    'command instead, run: consensual snapshot --accept, or call operations.accept_state()'
-)
+_ACCEPT = 'run: consensual snapshot --accept, or call operations.accept_state()'
+
+_IF_EDITED = 'If a command was edited, put the edit behind a flag in `changes`.'
 
 
 class Failure(NamedTuple):
@@ -42,23 +45,75 @@ class Failure(NamedTuple):
     action: str
     error: str
 
-    def describe_loss(self, node_id: str) -> str:
-        """Return a sentence for operators, given that the command had succeeded."""
-        return (
-            f'The command {self.action!r} with the index {self.number} had succeeded, but raised '
-            f'{self.error} on {node_id}. That node may lack a write, so it keeps its log.'
-        )
+
+class ChangedPast(NamedTuple):
+    """The log has had another effect on this node than it had before: the problem 'replay'.
+
+    number: the `Context.index` at which that was found.
+    keeps_log: the state is known to be wrong, so the node takes no snapshot or backup.
+    """
+
+    number: int
+    finding: str
+    advice: str
+    keeps_log: bool
+
+    def describe(self, node_id: str) -> str:
+        """Return sentences for operators."""
+        if self.keeps_log:
+            return f'{self.finding} on {node_id}. That node may lack a write, so it keeps its log.'
+        return f'{self.finding} on {node_id}.'
 
 
-class FailureRecord(Struct, frozen=True, dict=True):
+def _lost_command(failure: Failure) -> ChangedPast:
+    return ChangedPast(
+        failure.number,
+        f'The command {failure.action!r} with the index {failure.number} had succeeded, but raised '
+        f'{failure.error}',
+        'Remove the cause, then start its process again: that applies the log again. '
+        f'{_IF_EDITED} To give up the command instead, {_ACCEPT}',
+        keeps_log=True,
+    )
+
+
+def _revived_command(number: int, action: str) -> ChangedPast:
+    return ChangedPast(
+        number,
+        f'The command {action!r} with the index {number} had failed, but succeeded after a restart',
+        f'Its caller may have repeated it, so check the data. {_IF_EDITED} To keep the present '
+        f'state, {_ACCEPT}',
+        keeps_log=False,  # the record may be that of the only node on which it has failed
+    )
+
+
+def changed_state(number: int, *, was_voter: bool) -> ChangedPast:
+    """Return the finding that a node's state is not that of an agreed snapshot.
+
+    was_voter: this node itself has had the agreed state. Another member may never get it by a
+        replay, so its log would grow without end.
+    """
+    return ChangedPast(
+        number,
+        f'All voters had the same state at the index {number}, but it is another one',
+        'A command was edited without a flag in `changes`, or is not deterministic. Start the '
+        "previous version there once, or replace that node's data if another member has the state. "
+        f'To keep the present state, {_ACCEPT}',
+        keeps_log=was_voter,
+    )
+
+
+class FailureRecord(Struct, frozen=True, dict=True, omit_defaults=True):
     """Which commands with `after < Context.index <= end` have failed on the node that wrote this.
 
     gaps: compressed JSON: for each command name, the distances between its failures, from `after`.
+    unproven: the writer has applied failures up to this index late, for example in a replay. They
+        may have succeeded for their callers. Earlier releases ignore this field.
     """
 
     after: int
     end: int
     gaps: bytes
+    unproven: int = 0
 
     @cached_property
     def _failed(self) -> dict[str, set[int]]:
@@ -70,22 +125,68 @@ class FailureRecord(Struct, frozen=True, dict=True):
         is_covered = self.after < failure.number <= self.end
         return is_covered and failure.number not in self._failed.get(failure.action, ())
 
+    def proves(self, failure: Failure) -> bool:
+        """Return whether this record shows that the command has failed from the beginning."""
+        is_proven = max(self.after, self.unproven) < failure.number <= self.end
+        return is_proven and not self.has_succeeded(failure)
+
+    def failed_between(self, after: int, end: int) -> set[tuple[int, str]]:
+        """Return the index and the name of each failure with `after < Context.index <= end`."""
+        after = max(after, self.after)
+        if end <= after:
+            return set()
+        return {
+            (number, action)
+            for action, numbers in self._failed.items()
+            for number in numbers
+            if after < number <= end
+        }
+
 
 class Failures:
     """The failures of one node, until the log says whether they were expected.
 
-    lost: the first command that has failed here although it had succeeded.
+    changed_past: the first finding that keeps the log; without one, the first finding.
+    doubted: the latest failure in a replay that no record in the stored log proves.
     """
 
     def __init__(self) -> None:
-        self.lost: Failure | None = None
+        self.changed_past: ChangedPast | None = None
+        self.doubted: Failure | None = None
+        self._logged: ChangedPast | None = None
+        self._unproven = 0  # see `FailureRecord`
         self._after = 0  # `_unrecorded` has all failures after this index, in order
         self._unrecorded: deque[Failure] = deque()
         self._ahead: deque[FailureRecord] = deque()  # in the stored log, and not applied yet
 
+    @property
+    def lost(self) -> ChangedPast | None:
+        """The finding for which this node keeps its log, if there is one."""
+        past = self.changed_past
+        return past if past is not None and past.keeps_log else None
+
+    def report(self, past: ChangedPast) -> None:
+        """Add a finding."""
+        if self.changed_past is None or (past.keeps_log and self.lost is None):
+            self.changed_past = past
+
+    def log_once(self, logger: Logger, node_id: str) -> None:
+        """Log `changed_past` if it is new."""
+        past = self.changed_past
+        if past is not None and past != self._logged:
+            self._logged = past
+            logger.error('%s %s', past.describe(node_id), past.advice)
+
+    def confirm(self, count: int) -> None:
+        """Note that this node had the state of all voters at that `Applier.applied_count`."""
+        past = self.changed_past
+        if past is not None and past.number <= count and not past.keeps_log:
+            self.changed_past = None
+
     def begin(self, count: int) -> None:
         """Forget the commands up to that `Applier.applied_count`, which need no further check."""
-        self.lost, self._after = None, count
+        self.changed_past = self.doubted = None
+        self._after = count
         self._unrecorded.clear()
 
     def expect(self, records: Iterable[FailureRecord]) -> None:
@@ -102,10 +203,24 @@ class Failures:
         if self._ahead:
             self._judge(failure, self._ahead[0])
 
-    def check(self, record: FailureRecord) -> None:
-        """Compare the failures with a record that the node has reached in the log."""
+    def note_late(self, failure: Failure, *, is_replayed: bool) -> None:
+        """Note that the latest failure is of a command whose caller may have its result already."""
+        self._unproven = failure.number
+        if is_replayed and not (self._ahead and self._ahead[0].proves(failure)):
+            self.doubted = failure
+
+    def check(self, record: FailureRecord, replayed: int = 0) -> None:
+        """Compare the failures with a record that the node has reached in the log.
+
+        replayed: the commands up to this `Context.index` are from before this node's start.
+        """
+        revived = record.failed_between(self._after, replayed)
         while self._unrecorded and self._unrecorded[0].number <= record.end:
-            self._judge(self._unrecorded.popleft(), record)
+            failure = self._unrecorded.popleft()
+            revived.discard((failure.number, failure.action))
+            self._judge(failure, record)
+        if revived:
+            self.report(_revived_command(*min(revived)))
         self._after = max(self._after, record.end)
         self._skip_records_before(record.end + 1)
 
@@ -115,7 +230,7 @@ class Failures:
 
     def _judge(self, failure: Failure, record: FailureRecord) -> None:
         if self.lost is None and record.has_succeeded(failure):
-            self.lost = failure
+            self.report(_lost_command(failure))
 
     def record(self, count: int) -> FailureRecord:
         """Return a record of the commands without one, up to that `Applier.applied_count`."""
@@ -123,4 +238,5 @@ class Failures:
         for number, action, _ in self._unrecorded:
             numbers.setdefault(action, [self._after]).append(number)
         gaps = {name: [b - a for a, b in pairwise(each)] for name, each in numbers.items()}
-        return FailureRecord(self._after, count, zlib.compress(json.encode(gaps), 1))
+        unproven = self._unproven if self._unproven > self._after else 0
+        return FailureRecord(self._after, count, zlib.compress(json.encode(gaps), 1), unproven)

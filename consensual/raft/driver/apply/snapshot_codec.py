@@ -24,7 +24,7 @@ import marshal
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain, islice, takewhile
 from operator import length_hint
 from typing import Any, BinaryIO, NamedTuple, TypeVar
 
@@ -120,6 +120,16 @@ def lines_to_compare(schedule: Schedule) -> tuple[Iterable[bytes], Iterable[byte
     if not schedule.has_state:
         return (), ()
     return chain([b'[', b''], schedule.lines(), [b',']), [b']']
+
+
+def read_lines_to_compare(data: BinaryIO) -> Iterator[bytes]:
+    """Yield the lines of a snapshot's data as `lines_to_compare` arranges them: no sessions."""
+    lines = (line[:-1] for line in data if line != END)  # only the last one has no line break
+    if next(line for line in lines if line in (MIDDLE, BEFORE_SCHEDULE)) == MIDDLE:
+        yield from lines
+    else:
+        schedule = takewhile(lambda line: line != AFTER_SCHEDULE, lines)
+        yield from chain([b'[', b''], schedule, [b','], lines, [b']'])
 
 
 def join_lines(lines: Iterable[bytes]) -> Iterator[bytes]:

@@ -31,7 +31,7 @@ from consensual.raft.driver.apply.checksums import (
     decode_outcomes,
 )
 from consensual.raft.driver.apply.component import Component
-from consensual.raft.driver.apply.failures import ADVICE, Failure, FailureRecord
+from consensual.raft.driver.apply.failures import Failure, FailureRecord
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.verification import Verifier
 from consensual.raft.driver.problems import LOST_COMMAND
@@ -42,6 +42,7 @@ from consensual.raft.driver.reports import (
     Verification,
 )
 from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.status import count_up_to
 from consensual.raft.errors import ConsensualError, InvariantViolated, SnapshotUnsupported
 from consensual.raft.validation import VERIFICATION_TIMEOUT, id_of
 
@@ -97,10 +98,11 @@ class Divergence(Component):
         self._compared: dict[str, float] = {}
         self._disputed: list[Interval] = []  # the checksums in the log that differ from this node's
         self._has_read_log = False
-        self._logged_loss: Failure | None = None
+        self._recovered_count = 0  # `RaftRuntime.recovered_index` at the start, as `Context.index`
         # When a suspect node compares its state next, and how long it waits after that.
         self._recheck_at, self._recheck_delay = -inf, INTERVAL
         checksums.on_outcome, checksums.on_process_error = self._start, self._hurry
+        checksums.on_failure = self._check_if_late
         checksums.is_watched = False
         self._is_stopped = False
 
@@ -120,6 +122,7 @@ class Divergence(Component):
     def _read_log(self) -> None:
         """Find out whether the stored log names this node, and which commands have failed."""
         state = self._runtime.state
+        self._recovered_count = count_up_to(self._runtime.recovered_index, state)
         first = max(state.snapshot_index, self._applier.applied_index) + 1
         markers = [
             command
@@ -133,6 +136,14 @@ class Divergence(Component):
         )
         outcomes = (decode_outcomes(it.parameters) for it in markers if it.action == OUTCOMES)
         self._checksums.failures.expect(it for it in outcomes if isinstance(it, FailureRecord))
+
+    def _check_if_late(self, failure: Failure) -> None:
+        """Mark a failure in a replay. An entry of an earlier term may be as old as a stored one."""
+        state = self._runtime.state
+        index = self._applier.applied_index + 1
+        is_replayed = index <= self._runtime.recovered_index
+        if is_replayed or not state.log.matches(index, state.current_term):
+            self._checksums.failures.note_late(failure, is_replayed=is_replayed)
 
     def _trust(self) -> None:
         if self._applier.is_suspect:
@@ -247,11 +258,11 @@ class Divergence(Component):
     def _handle_failures(self, record: FailureRecord) -> None:
         is_recorded = record.end == self._applier.applied_count
         self._checksums.end_interval(self._applier.applied_index + 1, is_recorded=is_recorded)
-        self._checksums.failures.check(record)
-        lost = self._applier.lost_command
-        if lost is not None and lost != self._logged_loss:
-            self._logged_loss = lost
-            self._logger.error('%s %s', lost.describe_loss(self._runtime.state.id), ADVICE)
+        state = self._runtime.state
+        # A leader may have replaced stored entries since the start.
+        replayed = min(self._recovered_count, count_up_to(self._runtime.recovered_index, state))
+        self._checksums.failures.check(record, replayed)
+        self._checksums.failures.log_once(self._logger, state.id)
 
     async def _find_wrong_states(self) -> None:
         """Compare the states, because outcomes differ or this node is suspect."""
@@ -283,7 +294,9 @@ class Divergence(Component):
         if suspects:
             self._logger.warning(
                 '%s: the result of %s was not the same on all nodes. %s The command is not '
-                'deterministic: see "Rules for command handlers" in the manual',
+                'deterministic, or was edited since it was first applied. A reworded result is '
+                'harmless; put any other edit behind a flag in `changes`. See "Rules for command '
+                'handlers" in the manual',
                 self._runtime.state.id,
                 ', '.join(map(repr, suspects)),
                 text,
@@ -379,6 +392,8 @@ class Divergence(Component):
 
 
 def _has_lost(report: MemberReport) -> bool:
+    if report.keeps_log is not None:
+        return report.keeps_log
     return any(problem.kind == LOST_COMMAND for problem in report.problems)
 
 

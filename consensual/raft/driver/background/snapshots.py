@@ -6,7 +6,7 @@ from the state machine between two commands (see `apply.capture`), stored, and p
 A backup is made in the same way, but returned to the caller, and the log is not compacted.
 """
 
-from asyncio import Future, Task, sleep, wait
+from asyncio import Future, Lock, Task, sleep, wait
 from collections.abc import Mapping
 from functools import partial
 from math import inf
@@ -22,15 +22,15 @@ from consensual.raft.core.events import CompactionChanged, SnapshotTaken
 from consensual.raft.core.messages import SNAPSHOT_LIMIT
 from consensual.raft.driver.apply.capture import Capture
 from consensual.raft.driver.apply.component import Component
-from consensual.raft.driver.apply.failures import ADVICE
 from consensual.raft.driver.apply.snapshot_codec import join_lines
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
 from consensual.raft.interfaces import has_succeeded
 from consensual.raft.spool import Spool
 
-Started = tuple[int, Incarnation, Future[Capture]] | None
-"""A snapshot's last index, the node's incarnation, and the future data; None if none is needed."""
+Started = tuple[int, Incarnation, int, Future[Capture]] | None
+"""A snapshot's last index, the node's incarnation, `OutcomeChecksums.count`, and the future data.
+None if no snapshot is needed."""
 
 
 class Snapshotter(Component):
@@ -40,6 +40,8 @@ class Snapshotter(Component):
         self._runtime = runtime
         self._applier = runtime.applier
         self._taking: Task[None] | None = None  # the snapshot in progress
+        self._storing = Lock()  # a storage stages one snapshot at a time
+        self._checks: set[Task[None]] = set()  # see `hold_until`
         self._retry_at_count = 0  # after a failure, wait for this `Applier.applied_count`
         self._generation = 0  # how often the state was erased or replaced
         self._is_requested = False
@@ -112,14 +114,21 @@ class Snapshotter(Component):
 
     async def accept_state(self) -> None:
         """Take a snapshot although a command was lost; see `Operations.accept_state`."""
-        if self._applier.lost_command is not None:
-            self._applier.checksums.failures.begin(self._applier.applied_count)
+        failures = self._applier.checksums.failures
+        if failures.lost is not None:
+            failures.begin(self._applier.applied_count)
+        failures.confirm(self._applier.applied_count)
         if self._applier.machine.can_snapshot:
             await self.take()
 
+    def hold_until(self, check: 'Task[None]') -> None:
+        """Store no snapshot of this node's own until a task has ended that may find it wrong."""
+        self._checks.add(check)
+        check.add_done_callback(self._checks.discard)
+
     def _check_nothing_is_lost(self) -> None:
         if (lost := self._applier.lost_command) is not None:
-            raise SnapshotFailed(f'{lost.describe_loss(self._runtime.state.id)} {ADVICE}')
+            raise SnapshotFailed(f'{lost.describe(self._runtime.state.id)} {lost.advice}')
 
     async def back_up(self, *, streamed: bool) -> Stored:
         """Return the present state as the contents of a storage: a snapshot, and no log entries.
@@ -171,26 +180,43 @@ class Snapshotter(Component):
         if not state.snapshot_index < index <= state.commit_index:
             return None  # nothing new to compact, or the core has just been reset
         spool = self._runtime.streams.new_spool()
+        capturing = self._applier.capture(join_lines, spool, has_sessions=True)
         # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
-        return index, state.incarnation, self._applier.capture(join_lines, spool, has_sessions=True)
+        return index, state.incarnation, self._applier.checksums.count, capturing
 
     async def _take(self, started_at: float, starting: Future[Started]) -> None:
-        runtime = self._runtime
         if (started := await starting) is None:
             return
-        index, incarnation, capturing = started
+        index, incarnation, count, capturing = started
         data, checksum = await _result_of(capturing)
         if len(data) > SNAPSHOT_LIMIT and self._applier.machine.protocol_version < 4:
             raise SnapshotFailed(
                 f'the snapshot is too large: earlier releases accept at most {SNAPSHOT_LIMIT} '
                 'bytes. Complete the upgrade of all members'
             )
-        await runtime.stage_snapshot(data)
-        self._check_nothing_is_lost()  # that may have been noticed since the start
-        runtime.metrics_reporter.record_snapshot(len(data), runtime.loop.time() - started_at)
-        runtime.add_event(SnapshotTaken(incarnation, index, data, checksum))
-        self._applier.captures.snapshot_failure = None
-        await sleep(0)  # the core processes the event in the next iteration of the event loop
+        if self._checks:
+            await wait(self._checks)
+        await self.store(SnapshotTaken(incarnation, index, data, checksum), count, started_at)
+
+    async def store(self, taken: SnapshotTaken, count: int, started_at: float) -> None:
+        """Pass a snapshot to the core, unless that has a later one. It is not durable yet.
+
+        count: `OutcomeChecksums.count` at its entry.
+        """
+        runtime = self._runtime
+        async with self._storing:
+            if taken.index <= runtime.state.snapshot_index:
+                return
+            await runtime.stage_snapshot(taken.data)
+            if not taken.is_agreed:
+                self._check_nothing_is_lost()  # that may have been noticed since the start
+            seconds = runtime.loop.time() - started_at
+            runtime.metrics_reporter.record_snapshot(len(taken.data), seconds)
+            runtime.add_event(taken)
+            self._applier.captures.snapshot_failure = None
+            await sleep(0)  # the core processes the event in the next iteration of the event loop
+            if runtime.state.snapshot_index == taken.index:
+                self._applier.covered_count = max(self._applier.covered_count, count)
 
     def _end(self, starting: Future[Started], generation: int, taking: 'Task[None]') -> None:
         self._taking = None
@@ -199,7 +225,7 @@ class Snapshotter(Component):
             # them, or asyncio logs their errors as never retrieved.
             starting.cancel()
             if has_succeeded(starting) and (started := starting.result()) is not None:
-                _, _, capturing = started
+                *_, capturing = started
                 capturing.cancel()
         elif (error := taking.exception()) is not None:
             self._runtime.logger.error('snapshot failed, so the log was not compacted: %s', error)

@@ -6,6 +6,7 @@ the member that lacks it; see `command_check`.
 """
 
 from asyncio import Task
+from logging import INFO, WARNING
 
 from consensual._host.scheduling import Timer
 from consensual.raft.built_in import AT_LEASE_END
@@ -68,9 +69,11 @@ class Upgrades(Component):
             name.removeprefix(AT_LEASE_END) for name in commands_of(active.shape)
         ).difference(self._runtime.applier.handlers)
         if missing - self._missing:
-            self._runtime.logger.warning(
+            # A version that retires flags also removes their commands, and does so for good.
+            self._runtime.logger.log(
+                INFO if self._runtime.settings.retired else WARNING,
                 '%s lacks commands that its cluster has: %s. It stops if the log has one of them. '
-                'If one was ever called, start a version that has it',
+                'If one was called since the latest snapshot, start a version that has it',
                 self._runtime.state.id,
                 ', '.join(map(repr, sorted(missing))),
             )

@@ -111,8 +111,8 @@ async def test_commands_right_after_a_snapshot_have_a_record():
         assert reports(cluster['a'])
 
 
-@pytest.mark.parametrize(('bad', 'is_reported'), [('x', False), ('', False), ('y', True)])
-async def test_only_a_new_failure_counts_and_not_another_result(bad, is_reported):
+@pytest.mark.parametrize(('bad', 'is_reported'), [('x', False), ('', True), ('y', True)])
+async def test_only_other_failures_count_and_not_another_result(bad, is_reported):
     async with Cluster('', heartbeat=0.4) as cluster:
         await form(cluster, 'a', bad='x')
         await cluster['a'].execute('add', 'y')
@@ -120,7 +120,7 @@ async def test_only_a_new_failure_counts_and_not_another_result(bad, is_reported
             await cluster['a'].execute('add', 'x')
         await restart(cluster, {'a': Guests(bad, result='hello')}, snapshot_every=1)
         assert bool(reports(cluster['a'])) == is_reported
-        assert is_reported or await cluster['a'].take_snapshot() is None
+        assert bad == 'y' or await cluster['a'].take_snapshot() is None
 
 
 async def test_command_that_runs_while_a_record_is_written_gets_the_next_one():

@@ -1,0 +1,397 @@
+"""Takes part in agreed snapshots, which keep a restart from applying old commands with new code.
+
+All members capture the state at one entry, and store it only if all voters have the same digest.
+Snapshots at different entries would make it final that the nodes ran different code in between.
+
+`agreement` has the log entries, and `snapshot_proposals` decides when an attempt begins.
+"""
+
+from asyncio import Event, Future, Task, sleep, timeout
+from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from msgspec import json
+
+from consensual._host.logs import describe_error, shorten
+from consensual._host.threads import own_threads
+from consensual.raft.core.events import SnapshotTaken
+from consensual.raft.core.log import Command, Reconfiguration
+from consensual.raft.core.sessions import Rejection
+from consensual.raft.core.snapshots import configuration_at
+from consensual.raft.core.state import SNAPSHOT_EVERY
+from consensual.raft.core.versions import AGREED_SNAPSHOTS, Program
+from consensual.raft.driver.apply.capture import SMALL_SIZE, Capture, StateTooLarge
+from consensual.raft.driver.apply.component import Component
+from consensual.raft.driver.apply.entries import AppliedCommands
+from consensual.raft.driver.apply.failures import changed_state
+from consensual.raft.driver.apply.snapshot_codec import join_lines, read_lines_to_compare
+from consensual.raft.driver.background.agreement import (
+    DIGEST,
+    Agreement,
+    Answer,
+    Proposal,
+    read_marker,
+)
+from consensual.raft.driver.background.digest import compute_digest
+from consensual.raft.driver.background.snapshots import Snapshotter
+from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.reports import MemberReports
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.status import count_up_to
+from consensual.raft.errors import ConsensualError
+from consensual.raft.spool import DataReader
+
+ENTRY_TIMEOUT = 5.0
+"""Seconds to wait for an entry of this node."""
+
+BY_HAND = 'run: consensual snapshot --all'
+
+INACTIVE = f'needs consensual {AGREED_SNAPSHOTS}: upgrade all members, then run: consensual upgrade'
+
+
+class Revision(NamedTuple):
+    """Changes with this node's state, but not with what an idle cluster applies.
+
+    commands: `OutcomeChecksums.count`.
+    program: the active version. A flag can be retired only after a snapshot that has it.
+    """
+
+    commands: int
+    program: Program | None
+
+
+class Candidate(NamedTuple):
+    """A snapshot that is not stored yet, or why there is none."""
+
+    capture: Capture | None
+    digest: str = ''
+    failure: str = ''
+
+
+@dataclass
+class Attempt:
+    """This node's part in an `Agreement`.
+
+    timeout: see `Proposal`.
+    is_replayed: it began before this node's start.
+    decided: set when the agreement has ended.
+    finished: set when this node has also stored the snapshot, or knows that it will not.
+    """
+
+    agreement: Agreement
+    revision: Revision
+    timeout: float | None
+    is_replayed: bool
+    began_at: float
+    decided: Event = field(default_factory=Event)
+    finished: Event = field(default_factory=Event)
+
+    @property
+    def is_automatic(self) -> bool:
+        """False if an operator has requested it."""
+        return self.timeout is None
+
+
+class AgreedSnapshots(Component):
+    """Captures the state for each attempt, answers as a voter, and stores what all agree on.
+
+    attempt: the latest one. All earlier ones have ended.
+    kept: the revision of the latest snapshot that was agreed on or restored in this run.
+    tried: the revision of the latest automatic attempt, unless this node was in its way.
+    size: bytes of the latest capture.
+    on_change: called when `revision` may have changed.
+    """
+
+    def __init__(
+        self,
+        runtime: RaftRuntime,
+        reports: MemberReports,
+        verifier: Verifier,
+        snapshotter: Snapshotter,
+    ) -> None:
+        self._runtime = runtime
+        self._applier = runtime.applier
+        self._reports = reports
+        self._verifier = verifier
+        self._snapshotter = snapshotter
+        self._tasks: list[Task[None]] = []
+        self._is_stopped = False
+        self._has_warned = False  # that states differ, since the latest agreement
+        self.attempt: Attempt | None = None
+        self.kept: Revision | None = None
+        self.tried: Revision | None = None
+        self.size = 0
+        self._is_leaving = False
+        self.on_change: Callable[[], None] | None = None
+
+    @property
+    def revision(self) -> Revision:
+        """That of the present state."""
+        return Revision(self._applier.checksums.count, self._applier.machine.program)
+
+    # Objections. Each text follows the id of a node.
+
+    def find_objection(self, *, is_automatic: bool) -> str:
+        """Return why this node's state must not become final now; '' if it may."""
+        applier = self._applier
+        if applier.machine.protocol_version < AGREED_SNAPSHOTS:
+            return INACTIVE
+        if not applier.machine.can_snapshot:
+            return 'has a state machine without snapshot() and restore()'
+        if applier.is_suspect:
+            return 'has had another state than the majority, and is being compared again'
+        past = applier.changed_past
+        if past is not None and (past.keeps_log or is_automatic):
+            return "has the problem 'replay'"
+        if self._is_leaving:
+            return 'was stopping'
+        return self._find_need_for_operator() if is_automatic else ''
+
+    def _find_need_for_operator(self) -> str:
+        state = self._runtime.state
+        find_omission = self._applier.machine.hooks.find_omission
+        if find_omission is None:
+            return f'has no replicated object. To take one, {BY_HAND}'
+        if omission := find_omission():
+            return f'{omission}. If no state is lost by that, {BY_HAND}'
+        if state.settings.snapshot_every > SNAPSHOT_EVERY:
+            return f'has a snapshot_every above the default. To take one, {BY_HAND}'
+        doubted = self._applier.checksums.failures.doubted
+        if doubted is not None and doubted.number > count_up_to(state.snapshot_index, state):
+            return (
+                f'has applied {doubted.action!r} with the index {doubted.number} again, which '
+                f'raised {doubted.error}, and may have succeeded before. If it had, remove the '
+                f'cause, and restart. Otherwise {BY_HAND}'
+            )
+        return ''
+
+    def explain(self) -> str | None:
+        """Return `NodeStatus.no_agreed_snapshot`."""
+        if self.revision == self.kept:
+            return None
+        if objection := self.find_objection(is_automatic=True):
+            return f'{self._runtime.state.id} {objection}'
+        if self.attempt is None:
+            return None
+        agreement = self.attempt.agreement
+        if agreement.is_open:
+            return f'waiting for the state of {", ".join(agreement.awaited)}'
+        return agreement.failure or None
+
+    # The log.
+
+    def commands_applied(self, _index: int, _applied: AppliedCommands) -> None:
+        """Report that the state may have changed."""
+        if self.on_change is not None:
+            self.on_change()
+
+    def configuration_applied(self, _index: int, applied: Reconfiguration) -> None:
+        """End an attempt of other voters: it may wait for one that is gone."""
+        voters = {*applied.configuration.all_voters}
+        if self.attempt is not None and self.attempt.agreement.voters != voters:
+            self._fail('the voters have changed')
+            self.tried = None
+        if self.on_change is not None:
+            self.on_change()
+
+    def command_rejected(self, command: Command, _reason: Rejection) -> None:
+        """Begin an attempt, or count a voter's answer."""
+        if self._is_stopped or self._applier.machine.protocol_version < AGREED_SNAPSHOTS:
+            return
+        match read_marker(command):
+            case Proposal() as proposal:
+                if self.attempt is None or self.attempt.agreement.is_replaced_by(proposal):
+                    self._fail('another attempt has begun')
+                    self._begin(proposal)
+            case Answer() as answer if self.attempt is not None:
+                self.attempt.agreement.add(answer)
+                if not self.attempt.agreement.is_open:
+                    self.attempt.decided.set()
+
+    def _fail(self, reason: str) -> None:
+        if self.attempt is not None:
+            self.attempt.agreement.fail(reason)
+            self.attempt.decided.set()
+
+    def _begin(self, proposal: Proposal) -> None:
+        """Capture the state before the next command changes it."""
+        runtime = self._runtime
+        state = runtime.state
+        index = self._applier.applied_index
+        agreement = Agreement(index, configuration_at(state, index).configuration.all_voters)
+        is_replayed = index < runtime.recovered_index
+        attempt = self.attempt = Attempt(
+            agreement, self.revision, proposal.timeout, is_replayed, runtime.loop.time()
+        )
+        objection = self.find_objection(is_automatic=attempt.is_automatic)
+        if attempt.is_automatic and not is_replayed and not objection:
+            self.tried = attempt.revision
+        # A node that catches up must not capture its state for each attempt that has failed.
+        outcome = agreement.foresee(state.log, state.commit_index)
+        is_answering = outcome.is_open and state.me in agreement.voters
+        if is_replayed:
+            # A digest from before the start may still complete the agreement. But that digest may
+            # be of other code, and an operator's request was not meant for the replayed state.
+            objection = 'was restarted'
+            is_needed = not outcome.failure and index > self._applier.restored_index
+        else:
+            is_needed = not outcome.failure and not (is_answering and objection)
+        if is_answering and objection:
+            self.spawn(self._answer(attempt, objection=objection))
+        if not is_needed:
+            attempt.finished.set()
+            return
+        capturing = self._capture(only_small=attempt.is_automatic and not outcome.digest)
+        is_voting = is_answering and not objection
+        task = self.spawn(self._take_part(attempt, capturing, is_voting=is_voting))
+        task.add_done_callback(lambda _: _end(attempt, capturing))
+        if outcome.digest:
+            self._snapshotter.hold_until(task)
+
+    def _capture(self, *, only_small: bool) -> 'Future[Capture]':
+        spool = self._runtime.streams.new_spool()
+        try:
+            return self._applier.capture(
+                join_lines, spool, has_sessions=True, only_small=only_small
+            )
+        except Exception as error:  # noqa: BLE001 - even a `MemoryError` must not stop the node
+            failed: Future[Capture] = self._runtime.loop.create_future()
+            failed.set_exception(error)
+            return failed
+
+    # One attempt.
+
+    async def _take_part(
+        self, attempt: Attempt, capturing: 'Future[Capture]', *, is_voting: bool
+    ) -> None:
+        candidate = await self._make_candidate(capturing)
+        if is_voting:
+            await self._vote(attempt, candidate)
+        await attempt.decided.wait()
+        agreement = attempt.agreement
+        if not agreement.digest:
+            self._log_failure(agreement)
+        elif candidate.capture is not None and candidate.digest == agreement.digest:
+            await self._store(attempt, candidate.capture)
+        elif candidate.capture is not None or attempt.is_replayed:
+            self._report_difference(agreement)
+
+    async def _make_candidate(self, capturing: 'Future[Capture]') -> Candidate:
+        try:
+            capture = await capturing
+            digest = await self._runtime.loop.run_in_executor(own_threads, _digest_of, capture)
+        except StateTooLarge:
+            self.size = SMALL_SIZE
+            return Candidate(None, failure=f'has a state above 512 KiB. To take one, {BY_HAND}')
+        except Exception as error:  # noqa: BLE001 - the system may deny a thread or memory
+            text = shorten(describe_error(error), 500)
+            return Candidate(None, failure=f'cannot capture its state: {text}')
+        self.size = len(capture.data)
+        return Candidate(capture, digest)
+
+    async def _vote(self, attempt: Attempt, candidate: Candidate) -> None:
+        # Look again: only a capture shows what it leaves out.
+        objection = candidate.failure or self.find_objection(is_automatic=attempt.is_automatic)
+        await self._answer(attempt, digest=candidate.digest, objection=objection)
+        try:
+            async with timeout(attempt.timeout):
+                await attempt.decided.wait()
+        except TimeoutError:  # or all members would keep a large capture while a voter is down
+            awaited = ', '.join(attempt.agreement.awaited)
+            await self._answer(attempt, objection=f'has waited in vain for {awaited}')
+
+    async def _answer(self, attempt: Attempt, *, digest: str = '', objection: str = '') -> None:
+        """Add an answer to the log. Try again until the attempt ends, since all wait for it."""
+        state = self._runtime.state
+        answer = Answer(attempt.agreement.index, state.incarnation, digest, objection)
+        while attempt.agreement.is_open and state.is_attached:
+            with suppress(ConsensualError):
+                await self._verifier.add_entry(DIGEST, json.encode(answer).decode(), ENTRY_TIMEOUT)
+                return
+            await sleep(state.settings.election_timeout)
+
+    async def leave(self) -> None:
+        """Object from now on, also to an open attempt: this node stops, and would not store it."""
+        self._is_leaving = True
+        state = self._runtime.state
+        attempt = self.attempt
+        if attempt is not None and state.me in attempt.agreement.voters and state.leader:
+            with suppress(TimeoutError):
+                async with timeout(state.settings.heartbeat):
+                    await self._answer(attempt, objection='was stopping')
+
+    async def _store(self, attempt: Attempt, capture: Capture) -> None:
+        state = self._runtime.state
+        index = attempt.agreement.index
+        taken = SnapshotTaken(state.incarnation, index, *capture, is_agreed=True)
+        await self._snapshotter.store(taken, attempt.revision.commands, attempt.began_at)
+        await self._runtime.until_durable()
+        if index >= self._reports.agreed_index:
+            self._reports.agreed_index = index
+            self.kept = attempt.revision
+        self._has_warned = False
+        self._applier.checksums.failures.confirm(count_up_to(index, state))
+
+    def _log_failure(self, agreement: Agreement) -> None:
+        state = self._runtime.state
+        if agreement.has_differed and state.leader == state.id and not self._has_warned:
+            self._has_warned = True
+            self._runtime.logger.warning('there is no agreed snapshot: %s', agreement.failure)
+
+    def _report_difference(self, agreement: Agreement) -> None:
+        state = self._runtime.state
+        number = count_up_to(agreement.index, state)
+        past = changed_state(number, was_voter=state.me in agreement.voters)
+        self._applier.checksums.failures.report(past)
+        self._applier.checksums.failures.log_once(self._runtime.logger, state.id)
+
+    # Tasks.
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> 'Task[None]':
+        """Run a task until the node stops, or its state is replaced."""
+        task = self._runtime.loop.create_task(work)
+        self._tasks.append(task)
+        task.add_done_callback(self._end_task)
+        return task
+
+    def _end_task(self, task: 'Task[None]') -> None:
+        self._tasks.remove(task)
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not self._is_stopped:
+            self._runtime.logger.error('an agreed snapshot has failed: %r', error)
+
+    def _cancel(self, reason: str) -> None:
+        self._fail(reason)
+        self.attempt = self.kept = self.tried = None
+        for task in [*self._tasks]:
+            task.cancel()
+
+    def was_reset(self) -> None:
+        """Forget the erased log."""
+        self._cancel('this node was reset')
+        self._reports.agreed_index = 0
+
+    def was_restored(self, index: int, _sessions: Mapping[int, object]) -> None:
+        """Forget the replaced state."""
+        self._cancel('this node was catching up')
+        self._reports.agreed_index = index
+        self.kept = self.revision
+
+    def handle_stop(self, _error: ConsensualError) -> None:
+        """End all tasks."""
+        self._is_stopped = True
+        self.on_change = None
+        self._cancel('this node has stopped')
+
+
+def _digest_of(capture: Capture) -> str:
+    return compute_digest(read_lines_to_compare(DataReader(capture.data).buffered()))
+
+
+def _end(attempt: Attempt, capturing: 'Future[Capture]') -> None:
+    attempt.finished.set()
+    # A task that is cancelled before its first step has not awaited the capture.
+    if not capturing.cancel() and not capturing.cancelled():
+        capturing.exception()

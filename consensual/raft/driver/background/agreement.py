@@ -1,0 +1,125 @@
+"""The log entries by which the voters agree on a snapshot; see `agreed_snapshots`.
+
+They are commands in session 0, which no node applies; see `verification`. With the voters a and b:
+
+    41  @consensual.capture            each member captures the state after entry 40
+    42  put                            is not in that snapshot
+    43  @consensual.digest  40, a, X
+    44  @consensual.digest  40, b, X   all voters have the digest X: the members store their capture
+
+The outcome depends only on the log. So all members find the same one, also in a replay.
+"""
+
+from collections.abc import Iterable
+
+from msgspec import Struct, json
+
+from consensual.raft.built_in import PREFIX
+from consensual.raft.core.configuration import Incarnation, Member
+from consensual.raft.core.log import Command, Log
+
+CAPTURE = f'{PREFIX}capture'
+DIGEST = f'{PREFIX}digest'
+
+
+class Proposal(Struct, frozen=True, array_like=True):
+    """The parameters of `CAPTURE`.
+
+    seen: the last entry that the proposer had applied.
+    timeout: seconds for which an operator waits for the snapshot; None for an automatic one.
+    """
+
+    seen: int
+    timeout: float | None = None
+
+
+class Answer(Struct, frozen=True, array_like=True):
+    """The parameters of `DIGEST`: a voter's digest after the entry `index`, or its objection.
+
+    A voter can still object after it has given its digest, until all have given theirs.
+    """
+
+    index: int
+    voter: Incarnation
+    digest: str = ''
+    objection: str = ''
+
+
+class Agreement:
+    """One attempt to agree on the state after the entry `index`. Once ended, it never changes.
+
+    voters: those of the configuration at that entry.
+    digest: that of all voters; '' unless they have agreed.
+    failure: why they have not agreed; '' unless that is certain.
+    has_differed: the failure is that two states differ.
+    """
+
+    def __init__(self, index: int, voters: Iterable[Member]) -> None:
+        self.index = index
+        self.voters = frozenset(voters)
+        self.digest = ''
+        self.failure = ''
+        self.has_differed = False
+        self._digests: dict[Member, str] = {}
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the outcome is not known yet."""
+        return not self.digest and not self.failure
+
+    @property
+    def awaited(self) -> list[str]:
+        """The ids of the voters that have not given a digest."""
+        return sorted(voter.id for voter in self.voters if voter not in self._digests)
+
+    def add(self, answer: Answer) -> None:
+        """Count the next answer in the log."""
+        voter = next((it for it in self.voters if it.incarnation == answer.voter), None)
+        if voter is None or answer.index != self.index or not self.is_open:
+            return
+        if answer.objection:
+            self.fail(f'{voter.id} {answer.objection}')
+            return
+        self._digests[voter] = answer.digest
+        differing = [it.id for it, digest in self._digests.items() if digest != answer.digest]
+        if differing:
+            self.has_differed = True
+            self.fail(
+                f'the states of {differing[0]} and {voter.id} differ. A command was edited without '
+                'a flag in `changes`, or is not deterministic. For advice, run: consensual verify'
+            )
+        elif not self.awaited:
+            self.digest = answer.digest
+
+    def fail(self, reason: str) -> None:
+        """End the attempt, unless it has ended."""
+        if self.is_open:
+            self.failure = reason
+
+    def is_replaced_by(self, proposal: Proposal) -> bool:
+        """Return whether a later proposal counts. Nodes that stop together share the first one."""
+        return proposal.timeout is not None or proposal.seen > self.index
+
+    def foresee(self, log: Log, commit_index: int) -> 'Agreement':
+        """Return this attempt as it will be when the committed entries are applied."""
+        future = Agreement(self.index, self.voters)
+        for index in range(self.index + 2, commit_index + 1):
+            match read_marker(log.entry_at(index).payload):
+                case Answer() as answer:
+                    future.add(answer)
+                case Proposal() as proposal if self.is_replaced_by(proposal):
+                    future.fail('another attempt has begun')
+            if not future.is_open:
+                break
+        return future
+
+
+def read_marker(payload: object) -> Proposal | Answer | None:
+    """Return what an entry says about an agreed snapshot; None for any other entry."""
+    if type(payload) is not Command or payload.session:
+        return None
+    if payload.action == CAPTURE:
+        return json.decode(payload.parameters, type=Proposal)
+    if payload.action == DIGEST:
+        return json.decode(payload.parameters, type=Answer)
+    return None

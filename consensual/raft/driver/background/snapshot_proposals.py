@@ -1,0 +1,228 @@
+"""Proposes agreed snapshots: after a change, before a stop, and at an operator's request.
+
+Nothing here decides whether a snapshot is stored; see `agreed_snapshots` for that.
+"""
+
+from asyncio import Task, sleep, timeout_at
+from contextlib import suppress
+
+from msgspec import json
+
+from consensual.raft.core.log import Command
+from consensual.raft.driver.apply.capture import SMALL_SIZE
+from consensual.raft.driver.background.agreed_snapshots import (
+    ENTRY_TIMEOUT,
+    INACTIVE,
+    AgreedSnapshots,
+    Attempt,
+)
+from consensual.raft.driver.background.agreement import CAPTURE, Proposal
+from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.reports import MemberReports
+from consensual.raft.driver.requests.reads import ReadRequests
+from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.errors import ConsensualError, NotInUse, OutcomeUnknown, SnapshotFailed
+
+SHORTEST_INTERVAL = 10.0
+LONGEST_INTERVAL = 60.0
+"""Seconds from a change to its snapshot: for an empty state, and for one of `SMALL_SIZE`."""
+
+
+class SnapshotProposals:
+    """Begins attempts, and waits for them, from a node's start to its stop."""
+
+    def __init__(
+        self,
+        runtime: RaftRuntime,
+        agreed: AgreedSnapshots,
+        reports: MemberReports,
+        verifier: Verifier,
+        reads: ReadRequests,
+    ) -> None:
+        self._runtime = runtime
+        self._agreed = agreed
+        self._reports = reports
+        self._verifier = verifier
+        self._reads = reads
+        self._watching: Task[None] | None = None
+
+    def start(self) -> None:
+        """Watch a replicated object for changes. It may have some from the node's last run."""
+        if self._runtime.applier.machine.hooks.find_omission is None:
+            return
+        self._agreed.on_change = self._handle_change
+        if self._runtime.applier.applied_index:
+            self._handle_change()
+
+    async def _propose(self, timeout: float | None = None) -> None:
+        text = json.encode(Proposal(self._runtime.applier.applied_index, timeout)).decode()
+        await self._verifier.add_entry(CAPTURE, text, timeout or ENTRY_TIMEOUT)
+
+    @property
+    def _is_voter(self) -> bool:
+        state = self._runtime.state
+        return state.is_attached and state.configuration.is_voter(state.me)
+
+    @property
+    def _may_propose(self) -> bool:
+        attempt = self._agreed.attempt
+        if attempt is not None and attempt.agreement.is_open and not attempt.is_automatic:
+            return False  # a proposal would end the operator's attempt
+        if not self._is_voter or self._runtime.state.leader is None:
+            return False
+        return not self._agreed.find_objection(is_automatic=True)
+
+    # After a change.
+
+    @property
+    def _is_due(self) -> bool:
+        """Whether the state has changed. An idle cluster does not repeat a failed attempt."""
+        agreed = self._agreed
+        return self._is_voter and agreed.revision not in (agreed.kept, agreed.tried)
+
+    def _handle_change(self) -> None:
+        task = self._watching
+        is_watching = task is not None and not task.done() and not task.cancelling()
+        if not is_watching and self._is_due:
+            self._watching = self._agreed.spawn(self._watch())
+
+    async def _watch(self) -> None:
+        """Propose snapshots as long as the state changes.
+
+        A follower does so only if the leader has not. Example: an attempt has failed because of
+        this node, which was restarted since, and the leader has seen no further command.
+        """
+        state = self._runtime.state
+        while self._is_due:
+            tried = self._agreed.tried
+            await sleep(self._interval)
+            if state.leader != state.id:
+                await sleep(self._interval)
+            is_served = state.leader != state.id and self._agreed.tried != tried
+            is_replaying = self._runtime.applier.applied_index < self._runtime.recovered_index
+            if self._is_due and self._may_propose and not is_served and not is_replaying:
+                with suppress(ConsensualError):  # try again after the next interval
+                    await self._propose()
+
+    @property
+    def _interval(self) -> float:
+        share = min(1.0, self._agreed.size / SMALL_SIZE)
+        return SHORTEST_INTERVAL + share * (LONGEST_INTERVAL - SHORTEST_INTERVAL)
+
+    # Before a stop.
+
+    async def before_stop(self, deadline: float) -> None:
+        """Try to agree on a snapshot until that time of the event loop."""
+        state = self._runtime.state
+        ends_with_process = not state.settings.has_files and len(state.configuration.members) == 1
+        if self._may_propose and not ends_with_process:
+            with suppress(ConsensualError, TimeoutError):
+                async with timeout_at(deadline):
+                    await self._agree_before_stop()
+
+    async def _agree_before_stop(self) -> None:
+        agreed = self._agreed
+        if agreed.revision == agreed.kept and not self._has_unapplied_commands:
+            return
+        if await self._find_silent_voters():
+            # If all nodes stop together, a voter may be gone because it has the snapshot already.
+            if agreed.attempt is None or not self._is_recent(agreed.attempt):
+                return
+        elif self._has_unapplied_commands or not self._has_current_attempt:
+            await self._propose()
+        attempt = await self._until_decided()
+        if attempt is not None and attempt.agreement.digest:
+            # Without this node, the others may never learn that the last answer is committed.
+            await self._until_stored(attempt, skips_silent=True)
+
+    def _is_recent(self, attempt: Attempt) -> bool:
+        age = self._runtime.loop.time() - attempt.began_at
+        return age < self._runtime.settings.election_timeout
+
+    @property
+    def _has_current_attempt(self) -> bool:
+        attempt = self._agreed.attempt
+        if attempt is None or attempt.agreement.failure or attempt.is_replayed:
+            return False
+        return attempt.revision == self._agreed.revision
+
+    @property
+    def _has_unapplied_commands(self) -> bool:
+        """Whether the log has more: a follower learns of a commit up to a heartbeat later."""
+        log = self._runtime.state.log
+        first = max(self._runtime.applier.applied_index, log.base_index) + 1
+        payloads = (log.entry_at(index).payload for index in range(first, log.last_index + 1))
+        return any(type(it) is Command and it.session for it in payloads)
+
+    async def finish_storing(self, deadline: float) -> None:
+        """Wait until that time for a snapshot on which the voters have agreed."""
+        attempt = self._agreed.attempt
+        if attempt is not None and attempt.agreement.digest:
+            with suppress(TimeoutError):
+                async with timeout_at(deadline):
+                    await attempt.finished.wait()
+
+    # At an operator's request.
+
+    async def take(self, timeout: float) -> None:
+        """Agree on a snapshot of any state; see `Operations.take_agreed_snapshot`."""
+        self._runtime.applier.machine.check_snapshot_support()
+        deadline = self._runtime.loop.time() + timeout
+        if not self._runtime.applier.is_suspect:  # a read would wait
+            await self._reads.ensure_linearizable(min(timeout, ENTRY_TIMEOUT))
+        if objection := self._agreed.find_objection(is_automatic=False):
+            error = NotInUse if objection == INACTIVE else SnapshotFailed
+            raise error(f'there is no agreed snapshot: {self._runtime.state.id} {objection}')
+        try:
+            async with timeout_at(deadline):
+                await self._take(timeout)
+        except TimeoutError:
+            raise OutcomeUnknown(
+                f'not all voters have stored the snapshot within {timeout:g} s, but they still '
+                'may. For the reason, run: consensual status'
+            ) from None
+
+    async def _take(self, timeout: float) -> None:
+        if silent := await self._find_silent_voters():
+            raise SnapshotFailed(
+                f'there is no agreed snapshot: {silent[0]} does not reply. Start it, or detach it'
+            )
+        await self._propose(timeout)
+        attempt = await self._until_decided()
+        self._runtime.raise_if_stopped()
+        if attempt is None:
+            raise OutcomeUnknown('this node was catching up, and has missed the outcome: try again')
+        if attempt.agreement.failure:
+            raise SnapshotFailed(f'there is no agreed snapshot: {attempt.agreement.failure}')
+        await self._until_stored(attempt, skips_silent=False)
+
+    # Waiting.
+
+    async def _find_silent_voters(self) -> list[str]:
+        reports = await self._reports.collect_from(self._runtime.state.configuration.all_voters)
+        return [voter.id for voter, report in reports.items() if report.error]
+
+    async def _until_decided(self) -> Attempt | None:
+        """Return the latest attempt once it has ended. If another replaces it, wait for that."""
+        while (attempt := self._agreed.attempt) is not None:
+            await attempt.decided.wait()
+            if attempt.agreement.digest or attempt is self._agreed.attempt:
+                break
+        return attempt
+
+    async def _until_stored(self, attempt: Attempt, *, skips_silent: bool) -> None:
+        """Wait until the voters have stored a snapshot on which they have agreed."""
+        with suppress(ConsensualError):  # a read makes the leader send its commit index at once
+            await self._reads.ensure_linearizable(self._runtime.settings.heartbeat)
+        await attempt.finished.wait()
+        voters = sorted(attempt.agreement.voters, key=lambda voter: voter.id)
+        heartbeat = self._runtime.settings.heartbeat
+        delay = heartbeat / 16
+        while True:
+            self._runtime.raise_if_stopped()
+            reports = (await self._reports.collect_from(voters)).values()
+            lacking = [it for it in reports if it.agreed_index < attempt.agreement.index]
+            if all(skips_silent and report.error for report in lacking):
+                return
+            await sleep(delay)
+            delay = min(2 * delay, heartbeat)

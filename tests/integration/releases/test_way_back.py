@@ -1,0 +1,50 @@
+"""Release 4 opens the files of the present code until protocol version 5 is activated."""
+
+from pathlib import Path
+
+from tests.integration.releases.history import ROOT, check_out, run_with
+from tests.integration.releases.inventory import read_releases
+
+PROGRAM = """
+import asyncio, sys
+from contextlib import suppress
+from dataclasses import dataclass
+from consensual import Cluster, command
+from consensual.raft.errors import ConsensualError, ProcessorFailed
+
+@dataclass
+class Counter:
+    value: int = 0
+
+    @command
+    def add(self) -> int:
+        self.value += 1
+        return self.value
+
+    @command
+    def fail(self) -> None:
+        raise MemoryError  # which is recorded at once
+
+async def main(data, *steps):
+    async with Cluster('memory://a', peers=['memory://a'], state=Counter(), data=data) as cluster:
+        with suppress(ProcessorFailed):
+            await cluster.state.fail()
+        for step in steps:
+            await getattr(cluster.node.operations, step)()
+        print(await cluster.state.add(), cluster.node.status.in_use)
+
+try:
+    asyncio.run(main(*sys.argv[1:]))
+except ConsensualError:
+    print('refused')
+"""
+
+
+def test_release_4_opens_the_files_until_the_activation(tmp_path: Path) -> None:
+    def run(code: Path, *steps: str) -> str:
+        return run_with(code, '-c', PROGRAM, tmp_path / 'data', *steps).strip()
+
+    old = check_out(read_releases()[4]['commit'], tmp_path / 'code', 'consensual')
+    assert [run(old), run(ROOT), run(old)] == [f'{n} consensual 4' for n in (1, 2, 3)]
+    assert run(ROOT, 'upgrade', 'take_agreed_snapshot') == '4 consensual 5'
+    assert [run(old), run(ROOT)] == ['refused', '5 consensual 5']
