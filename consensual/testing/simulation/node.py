@@ -80,6 +80,7 @@ class SimulatedNode(Generic[Made]):
         self._clock_rate, self._lag = 1.0, 0.0
         self._time_zone = next(world.time_zones)
         self._changes: Collection[str] = ()
+        self._retired: Collection[str] = ()
         self._hold = False
         self._life: Life | None = None
         # These two belong to `_life`, and are None unless it has a replicated object.
@@ -394,18 +395,24 @@ class SimulatedNode(Generic[Made]):
         self.start()
 
     def restart_with(
-        self, make_machine: Callable[[], Any], *, changes: Collection[str] = (), hold: bool = False
+        self,
+        make_machine: Callable[[], Any],
+        *,
+        changes: Collection[str] = (),
+        retired: Collection[str] = (),
+        hold: bool = False,
     ) -> Call[None]:
         """Restart the node with another version of the application: an upgrade, or a rollback.
 
         make_machine: replaces that of the `Simulation` for this node, also at later restarts.
-        changes, hold: see `Node.from_url`.
+        changes, retired, hold: see `Node.from_url`.
 
         Returns the start, which raises `ProgramOutdated` if a real node would. The node then stays
         stopped, and `settle` reports it unless it was restarted with a compatible version.
         """
         self.crash()
         self._make_machine, self._changes, self._hold = make_machine, changes, hold
+        self._retired = retired
         self._world.checker.world_history.has_versions = True
         self._start_life()
         return self._start(may_be_outdated=True)
@@ -503,6 +510,7 @@ class SimulatedNode(Generic[Made]):
             recorder=self._recorder(checker),
             peers=list(map(url_of, self.peers)),
             changes=self._changes,
+            retired=self._retired,
             hold=self._hold,
             voter=self._voter,
         )

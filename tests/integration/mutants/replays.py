@@ -3,9 +3,47 @@
 from tests.integration.mutants.mutant import Edit, Mutant
 
 DIVERGENCE = 'driver/background/divergence.py'
+AGREED = 'driver/background/agreed_snapshots.py'
+AGREED_TEST = 'tests/unit/objects/test_agreed_snapshots.py'
 LOST_TEST = 'tests/unit/raft/node/test_lost_commands.py'
 
 REPLAYS = (
+    Mutant(
+        'snapshot_is_kept_without_agreement',
+        Edit(
+            AGREED, 'self._log_failure(agreement)', 'await self._store(attempt, candidate.capture)'
+        ),
+        'a capture is stored only if all voters agree (docs/design.md §4)',
+        0,
+        killed_by=(
+            'tests/unit/simulation/test_year.py',
+            'test_weekly_deployments_keep_what_the_callers_were_told',
+        ),
+    ),
+    Mutant(
+        'replay_stores_another_state',
+        Edit(AGREED, 'candidate.digest == agreement.digest', 'True'),
+        'only the agreed state is stored (docs/design.md §4)',
+        0,
+        killed_by=(
+            AGREED_TEST,
+            'test_killed_member_stores_the_snapshot_in_its_replay_only_with_the_agreed_state',
+        ),
+    ),
+    Mutant(
+        'record_of_a_replay_proves_a_failure',
+        Edit('driver/apply/failures.py', 'self._unproven = failure.number', 'pass'),
+        'a failure that was only replayed proves nothing (docs/design.md §4)',
+        0,
+        killed_by=(AGREED_TEST, 'test_write_that_fails_in_several_replays_is_not_lost'),
+    ),
+    Mutant(
+        'retired_flag_is_replayed',
+        Edit('core/state.py', 'self._check_retired()', 'pass'),
+        'a node refuses data from before a retired flag (docs/design.md §4)',
+        0,
+        killed_by=(AGREED_TEST, 'test_flag_is_retired_only_after_a_snapshot_that_has_it'),
+    ),
     Mutant(
         'snapshot_overtakes_the_record_of_failures',
         Edit('driver/apply/failures.py', 'self._ahead = deque(records)', 'pass'),

@@ -10,9 +10,11 @@ from consensual import command, context
 from consensual.machines import KeyValueStore
 from consensual.raft.driver.background.agreement import Answer, read_marker
 from consensual.raft.errors import (
+    InvalidParameters,
     NotInUse,
     OutcomeUnknown,
     ProcessorFailed,
+    ProgramOutdated,
     SnapshotFailed,
 )
 from consensual.testing import Simulation
@@ -433,3 +435,54 @@ def test_timer_of_a_removed_command_is_a_problem_from_the_start():
         simulation['n1'].stop().result()
         kill_all(simulation, without)
         assert problems(simulation['n1']) == ['timer']
+
+
+# Retired flags.
+
+
+@pytest.mark.parametrize('operation', ['take_agreed_snapshot', 'take_snapshot'])
+def test_flag_is_retired_only_after_a_snapshot_that_has_it(operation):
+    with running(bank(), 1) as simulation:
+        node = simulation['n1']
+        call(simulation, 'pay')
+        kill_all(simulation, bank(), changes=['dear'])
+        with pytest.raises(ProgramOutdated, match=r"retired 'dear'.*snapshot --all"):
+            node.restart_with(bank(10), retired=['dear']).result()
+        kill_all(simulation, bank(), changes=['dear'])
+        node.call(getattr(node.node.operations, operation)()).result()
+        simulation.add('new', peers=['n1'], voter=False)
+        kill_all(simulation, bank(10), retired=['dear'])
+        call(simulation, 'pay')
+        simulation.run(1)
+        assert fees(simulation) == [11, 11]
+
+
+def test_activation_of_a_flag_gets_a_snapshot_without_any_call():
+    with running(bank(), 1) as simulation:
+        node = simulation['n1']
+        call(simulation, 'pay')
+        node.stop().result()
+        kill_all(simulation, bank(), changes=['dear'])
+        simulation.run(8)
+        node.restart_with(bank(10), retired=['dear']).result()
+        with pytest.raises(ProgramOutdated, match=r'empty data directory.*retired.*migrate_backup'):
+            node.restart_with(bank(10)).result()
+
+
+def test_backup_from_before_a_retired_flag_is_refused_and_the_node_stays_empty():
+    with running(bank(), 1) as simulation:
+        call(simulation, 'pay')
+        backup = simulation['n1'].call(simulation['n1'].node.operations.back_up()).result()
+        node = simulation.add('other')
+        node.restart_with(bank(10), retired=['dear']).result()
+        with pytest.raises(ProgramOutdated, match='migrate_backup'):
+            node.call(node.node.operations.restore(backup)).result()
+        assert (node.status.last_index, node.status.failure) == (0, None)
+        node.call(node.node.operations.solo()).result()
+        assert "'dear'" in node.status.in_use
+
+
+@pytest.mark.parametrize('retired', ['dear', [''], [1], ['consensual 4'], None])
+def test_invalid_retired_flags_are_refused(retired):
+    with running(bank(), 1) as simulation, pytest.raises(InvalidParameters, match='retired'):
+        simulation['n1'].restart_with(bank(), retired=retired)
