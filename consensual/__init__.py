@@ -68,6 +68,7 @@ if TYPE_CHECKING:
         PreparedCommand,
         Problem,
     )
+    from consensual.raft.calls.holding import check_held
     from consensual.raft.calls.retries import is_temporary, retry_temporary
     from consensual.raft.errors import (
         AlreadyMember,
@@ -156,6 +157,7 @@ __all__ = [
     'quota_of',
     'end_lease_after',
     'track_calls',
+    'check_held',
     # Errors.
     'AlreadyMember',
     'AttachFailed',
@@ -246,6 +248,7 @@ if not TYPE_CHECKING:
             'after_migration': 'consensual.objects.decorators',
             'migrate_backup': 'consensual.objects.migration',
             'with_strict_result': 'consensual.objects.decorators',
+            'check_held': 'consensual.raft.calls.holding',
             'is_temporary': 'consensual.raft.calls.retries',
             'retry_temporary': 'consensual.raft.calls.retries',
             'SharedQuota': 'consensual.objects.quota',

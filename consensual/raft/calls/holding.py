@@ -1,12 +1,20 @@
-"""Ends the work of a holder that has lost its lease or its lock."""
+"""Ends the work of a holder that has lost its lease or its lock.
+
+A task is cancelled. A thread cannot be, so it asks by `check_held`.
+"""
 
 import logging
+import time
 from asyncio import CancelledError, Task, current_task
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from contextvars import ContextVar
+from queue import Empty, SimpleQueue
+from threading import TIMEOUT_MAX
 from typing import Any, Self
 
 from consensual._host.scheduling import Timer
-from consensual.raft.errors import ConsensualError
+from consensual.raft.errors import ConsensualError, InvalidParameters
 
 MARGIN = 0.1
 """The share of `ttl` by which a holder gives up before the cluster may end its lease.
@@ -18,6 +26,9 @@ CLEANUP_TIME = 10.0
 """Seconds after which work that was cancelled, and has not ended, is cancelled again."""
 
 logger = logging.getLogger('consensual')
+
+_enclosing: ContextVar[tuple['Holding', ...]] = ContextVar('holdings', default=())
+"""The blocks around the present code, the outermost first."""
 
 
 def deadline_of(renewed_at: float, ttl: float) -> float:
@@ -67,7 +78,12 @@ class Holding:
 
     subject: what is held, for the log.
     find_deadline: returns until when it is held, in the time of the event loop.
-    make_error: returns the error that the block raises after a loss.
+    make_error: returns the error that the block raises after a loss. Any thread may call these two.
+    sleepers: wake the threads that wait in `check_held`. Unlike an `Event`, a `SimpleQueue` cannot
+        stay locked after Ctrl-C.
+    is_released: the block has ended without a loss.
+    is_left: the task has held this for a `with` statement of a thread, which has left its body.
+    is_noticed: `check_held` has raised the loss.
     """
 
     def __init__(
@@ -78,7 +94,15 @@ class Holding:
     ) -> None:
         if (task := current_task()) is None:
             raise RuntimeError(f'{subject} can be held only inside an asyncio task')
-        self._task, self._find_deadline, self._make_error = task, find_deadline, make_error
+        self.sleepers: set[SimpleQueue[None]] = set()
+        self.is_released = False
+        self.is_left = False
+        self.is_noticed = False
+        self._has_ended = False
+        self._subject = subject
+        self._task = task
+        self._find_deadline = find_deadline
+        self._make_error = make_error
         self._canceller = Canceller(task, f'the former holder of {subject}')
         self._earlier_cancellations = task.cancelling()
 
@@ -87,17 +111,55 @@ class Holding:
         """Whether the holder must stop. After a pause, this is so before any timer has fired."""
         return self._canceller.count > 0 or self._find_deadline() <= self._task.get_loop().time()
 
+    @property
+    def remaining(self) -> float:
+        """The seconds for which this is still held without a renewal; 0 if it is not held."""
+        if self._has_ended or self._canceller.count:
+            return 0.0
+        return max(0.0, self._find_deadline() - self._task.get_loop().time())
+
+    def is_held_by(self, task: Task[Any] | None) -> bool:
+        """Return whether that task is inside the block."""
+        return task is self._task and not self._has_ended
+
+    def is_renewed_here(self) -> bool:
+        """Return whether the caller is a task of the holder's event loop."""
+        try:
+            task = current_task()
+        except RuntimeError:  # this thread has no event loop
+            return False
+        return task is not None and task.get_loop() is self._task.get_loop()
+
+    def describe_loss(self) -> ConsensualError:
+        """Return the error for a thread that runs on although this is not held."""
+        error = self._make_error()
+        if self.is_released:
+            return type(error)(f'the block that held {self._subject} has ended: stop the work')
+        return error
+
     def lose(self) -> None:
         """Cancel the body until it ends."""
         if not self._canceller.count:
             self._canceller.cancel()
+            self._wake_sleepers()
+
+    def _wake_sleepers(self) -> None:
+        for sleeper in self.sleepers.copy():
+            sleeper.put(None)
 
     def __enter__(self) -> Self:
         if self.is_lost:  # the response came too late
             raise self._make_error()
+        # Not the blocks in which this task was created: a worker may outlast them.
+        _enclosing.set((*holdings_of(self._task), self))
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _trace: object) -> None:
+        self.is_released = not self.is_lost
+        self._has_ended = True
+        self._wake_sleepers()
+        if self in _enclosing.get():  # the garbage collector ends a block in any context
+            _enclosing.set(holdings_of(self._task))
         self._canceller.close()
         for _ in range(self._canceller.count):
             self._task.uncancel()
@@ -111,3 +173,75 @@ class Holding:
             raise self._make_error() from error
         if isinstance(error, TimeoutError):  # the body has taken the cancellation for a timeout
             raise self._make_error() from error
+
+
+def holdings_of(task: Task[Any] | None) -> tuple[Holding, ...]:
+    """Return the enclosing blocks that this task has entered itself."""
+    return tuple(each for each in _enclosing.get() if each.is_held_by(task))
+
+
+def adopt(holdings: Iterable[Holding]) -> None:
+    """Let `check_held` in this thread also check what a task holds for it, until `is_left`."""
+    outer = [each for each in _find_enclosing() if not each.is_released]
+    _enclosing.set((*outer, *holdings))
+
+
+def _find_enclosing() -> list[Holding]:
+    return [each for each in _enclosing.get() if not each.is_left]
+
+
+def find_noticed_loss() -> ConsensualError | None:
+    """Return the error of an enclosing block whose loss `check_held` has raised."""
+    return next((each.describe_loss() for each in _find_enclosing() if each.is_noticed), None)
+
+
+def check_held(seconds: float = 0) -> None:
+    """Wait so many seconds, but raise as soon as an enclosing lock, lease or job is lost.
+
+    A thread is not interrupted by a loss. So call this between the steps of long work, and in place
+    of `time.sleep`. It sends no request. The process can still be paused right after the check, so
+    a protected resource must check the fencing token, too.
+
+    It works in the `with` blocks and in `run_exclusively` of `BlockingCluster` and
+    `BlockingClient`, in a handler of `Queue.work`, and in `asyncio.to_thread` within an async
+    block. For a thread of your own, use `contextvars.copy_context().run`.
+
+    Raises `LockLost` for a lock, and `LeaseLost` for anything else. Raises `RuntimeError` if there
+    is no such block, or if waiting would block the event loop that renews the lease.
+    """
+    if not isinstance(seconds, int | float) or not seconds >= 0:
+        raise InvalidParameters(f'invalid seconds {seconds!r}: pass a number, at least 0')
+    holdings = _find_enclosing()
+    if not holdings:
+        raise RuntimeError(
+            'check_held() has nothing to check: call it inside a lock, a lease or a job, in the '
+            'thread that runs its body'
+        )
+    if seconds and any(each.is_renewed_here() for each in holdings):
+        raise RuntimeError(
+            f'check_held({seconds}) would block the event loop: use `await asyncio.sleep(…)`, '
+            'which a loss cancels'
+        )
+    end = time.monotonic() + seconds
+    sleeper: SimpleQueue[None] = SimpleQueue()
+    try:
+        for holding in holdings:
+            holding.sleepers.add(sleeper)
+        while True:
+            # A blocked event loop wakes nobody, so never sleep beyond a deadline.
+            pause = min(*map(_check_remaining, holdings), end - time.monotonic(), TIMEOUT_MAX)
+            if pause <= 0:
+                return
+            with suppress(Empty):
+                sleeper.get(timeout=pause)
+    finally:
+        for holding in holdings:
+            holding.sleepers.discard(sleeper)
+
+
+def _check_remaining(holding: Holding) -> float:
+    remaining = holding.remaining
+    if not remaining:
+        holding.is_noticed = True
+        raise holding.describe_loss()
+    return remaining

@@ -103,19 +103,20 @@ class _Group:
         self.next_renewal = max(self.next_renewal, self.renewed_at + self.ttl / 3)
         self.blocked_for = 0.0
 
-    def measure_delay(self, now: float) -> None:
-        """Record for how long a renewal has been due."""
-        if not self.is_lost:
-            self.blocked_for = max(self.blocked_for, now - self.next_renewal)
+    def find_delay(self, now: float) -> float:
+        """Return for how long a renewal has been due."""
+        if self.is_lost:
+            return self.blocked_for
+        return max(self.blocked_for, now - self.next_renewal)
 
-    def explain(self, loss: ConsensualError) -> ConsensualError:
+    def explain(self, loss: ConsensualError, now: float) -> ConsensualError:
         """Return the error of a block, with the cause if that is in this process."""
-        self.measure_delay(get_running_loop().time())  # the timer may not have fired yet
-        if self.blocked_for < self.ttl / 3:
+        blocked_for = self.find_delay(now)  # the timer may not have fired yet
+        if blocked_for < self.ttl / 3:
             return loss
         return type(loss)(
             f'{loss}. The event loop was blocked, or the process was paused, for at least '
-            f'{self.blocked_for:.2f} s: run blocking code in a thread, or raise ttl={self.ttl:g}'
+            f'{blocked_for:.2f} s: run blocking code in a thread, or raise ttl={self.ttl:g}'
         )
 
 
@@ -223,7 +224,9 @@ class LeaseHolder:
         clock = get_running_loop().time
         earlier, has_succeeded = self._follow(clock() - _spare_time(ttl)), False
         lease, group = self._take_spare(ttl) or await self._open(ttl)
-        holding = Holding(subject, lambda: group.deadline, lambda: group.explain(on_loss(lease)))
+        holding = Holding(
+            subject, lambda: group.deadline, lambda: group.explain(on_loss(lease), clock())
+        )
         group.blocks[lease], self._is_reusable[lease] = holding, False
         try:
             with holding:
@@ -389,7 +392,7 @@ class LeaseHolder:
     def _handle_timer(self) -> None:
         now = get_running_loop().time()
         for group in [*self._groups.values()]:
-            group.measure_delay(now)
+            group.blocked_for = group.find_delay(now)
             if group.deadline <= now:
                 self._lose(group)
             elif group.fresh_until <= now:

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from inspect import iscoroutine
 from itertools import count
+from math import inf
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -13,7 +14,9 @@ from consensual.objects.machine import MethodMachine
 from consensual.objects.methods import Method
 from consensual.objects.timer_log import TimerLog
 from consensual.raft import Context, Lease
+from consensual.raft.calls.holding import Holding
 from consensual.raft.calls.waiting import CONDITIONAL
+from consensual.raft.errors import LeaseLost, LockLost
 from consensual.raft.handlers import handler_of
 from consensual.raft.records import RELEASE
 from consensual.testing.determinism import definitions
@@ -199,7 +202,8 @@ class _Caller:
         """Yield a new lease, and end it afterwards."""
         lease = next(self._numbers)
         try:
-            yield Lease(lease)
+            with Holding('a lease', lambda: inf, LeaseLost):  # for `check_held`
+                yield Lease(lease)
         finally:
             await self._end(lease)
 
@@ -209,7 +213,8 @@ class _Caller:
     @asynccontextmanager
     async def lock(self, _name: str, **_: Any) -> AsyncIterator[int]:
         """Yield a new token: there is no other caller."""
-        yield next(self._numbers)
+        with Holding('a lock', lambda: inf, LockLost):
+            yield next(self._numbers)
 
     async def find_protocol_version(self) -> int:
         """Return that of this release, as in a new cluster."""
