@@ -11,6 +11,7 @@ from consensual.collections.barrier import Barrier
 from consensual.collections.containers import Counter, Dict, List, Set
 from consensual.collections.group import Group
 from consensual.collections.jobs import Delivery, FailedJob, JobStatus, QueueSizes, Retry
+from consensual.collections.listing import JobPage, ListedJob
 from consensual.collections.queue import Queue
 from consensual.collections.semaphore import Semaphore
 from consensual.collections.worker import FailJob, RetryJob, current_delivery
@@ -23,8 +24,10 @@ __all__ = [
     'FailJob',
     'FailedJob',
     'Group',
+    'JobPage',
     'JobStatus',
     'List',
+    'ListedJob',
     'Queue',
     'QueueSizes',
     'Retry',

@@ -25,6 +25,7 @@ This class has the settings, the stored fields and the calls. The rest is in the
     room         `max_size` and the quota
     results      what `put(keep=…)` keeps
     inspection   queries and metrics
+    listing      pages of jobs
     migration    what follows `migrate_backup`
     legacy       earlier protocol versions
     waiting      `wait`, in the caller's process
@@ -85,6 +86,7 @@ from consensual.collections.jobs import (
     Tallies,
     check_seconds,
 )
+from consensual.collections.listing import JobPage, State, Summary, find_page
 from consensual.collections.waiting import wait_for_end
 from consensual.collections.worker import Options, Worker, take_one
 
@@ -211,7 +213,8 @@ class Queue(Generic[T]):
         and the worker goes on. Cancellation stops it, and so does Ctrl-C in the blocking form.
 
         handler: gets the item; see also `current_delivery`, `FailJob` and `RetryJob`. A plain
-            function runs in a thread. An awaitable that it returns is awaited.
+            function runs in a thread. An awaitable that it returns is awaited. A thread is not
+            interrupted if its job is lost, so a long one should call `check_held`.
         concurrency: the number of jobs that run at a time. No job is taken ahead.
         retry: when a job is tried again, after an exception or after the death of this process. An
             attempt that the quota has ended does not count, unless only one is allowed.
@@ -273,6 +276,17 @@ class Queue(Generic[T]):
         deliveries.take_back(self, lease)
 
     # Operators.
+
+    @query(raises=ValueError)
+    def list_jobs(self, state: State | None = None, after: int = 0, limit: int = 100) -> JobPage[T]:
+        """Return a page of the jobs, by id, with their items and last errors.
+
+        state: only jobs that are 'ready', 'delayed', 'taken' or 'failed'; None for all.
+        after: only jobs with a greater id. For the next page, pass `JobPage.next_after`.
+        limit: the greatest number of jobs. A page also ends after 250 jobs, or with the job that
+            takes it beyond 128 KiB. Below 1, this raises `ValueError`.
+        """
+        return find_page(self, state, after, limit)
 
     @command
     def retry_failed(self, id: int) -> bool:  # noqa: A002
@@ -392,6 +406,11 @@ class Queue(Generic[T]):
         return room.is_full(self)
 
     @query
+    def consensual_max_attempts(self) -> int | None:
+        """For `work`: return that setting."""
+        return self.max_attempts
+
+    @query
     def consensual_held(self, lease: Lease) -> Assignment[T] | None:
         """For `work`: return the job of a lease."""
         return deliveries.find_held(self, lease)
@@ -423,6 +442,19 @@ class Queue(Generic[T]):
         step = direct(self.retry_failed if retries else self.drop_failed)
         count = sum(map(step, numbers))
         return count, numbers[-1] if len(numbers) == PAGE else None
+
+    # What `consensual jobs` sends.
+
+    @query(raises=ValueError)
+    def consensual_jobs(self, state: State | None, after: int, limit: int) -> JobPage[T]:
+        """Like `list_jobs`, which may be something else in a subclass."""
+        return find_page(self, state, after, limit)
+
+    @query
+    def consensual_summary(self) -> Summary:
+        """Return the numbers of jobs, and what is needed to cancel them."""
+        has_own_cancel = type(self).cancel is not Queue.cancel
+        return Summary(inspection.count_jobs(self), self.last_id, has_own_cancel)
 
     # Timers. Each frees its place, which the results get if none was left for them.
 

@@ -99,6 +99,9 @@ NAMES: dict[int, dict[str, str]] = {
         'Queue.configure': 'max_size max_attempts retry_delay',
     },
     5: {
+        'ListedJob': 'id state item attempts priority key error failed_at ready_at',
+        'JobPage': 'jobs next_after',
+        'Summary': 'sizes last_id has_own_cancel',
         'Tally': 'count size unsized',
         'Tallies': 'jobs failed',
         'Results': 'kept by_age by_expiry timer_at dropped dropped_at',

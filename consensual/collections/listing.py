@@ -1,0 +1,137 @@
+"""The jobs of a `Queue` in pages, for `list_jobs` and `consensual jobs`.
+
+No index is stored for this, because every job would pay for it. A page scans the ids once instead.
+"""
+
+from dataclasses import dataclass
+from heapq import heapify, heappop
+from itertools import chain
+from typing import TYPE_CHECKING, Generic, Literal, TypeVar
+
+from consensual import estimate_size
+from consensual.collections.jobs import Job, QueueSizes
+from consensual.collections.lifecycle import read_notes
+
+if TYPE_CHECKING:
+    from consensual.collections.queue import Queue
+
+T = TypeVar('T')
+
+State = Literal['ready', 'delayed', 'taken', 'failed']
+
+MAX_JOBS = 250
+"""The greatest number of jobs in a page."""
+
+PAGE_SIZE = 128 << 10
+"""Bytes of items, keys and errors after which a page gets no further job."""
+
+
+@dataclass(frozen=True)
+class ListedJob(Generic[T]):
+    """A job in a queue. Times are seconds on the cluster's clock (`Context.time`), or None.
+
+    priority, key: as passed to `put`.
+    error, failed_at: of the last attempt that has failed.
+    ready_at: since when a ready job has been ready, rounded up; or when a delayed one will be.
+    """
+
+    id: int
+    state: State
+    item: T
+    attempts: int
+    priority: int
+    key: str | None
+    error: str
+    failed_at: float | None
+    ready_at: float | None
+
+
+@dataclass(frozen=True)
+class JobPage(Generic[T]):
+    """Jobs in the order of their ids.
+
+    next_after: pass it as `after` to get the next page. None on the last page.
+    """
+
+    jobs: list[ListedJob[T]]
+    next_after: int | None
+
+
+@dataclass(frozen=True)
+class Summary:
+    """What `consensual jobs` needs to know of a queue.
+
+    has_own_cancel: a subclass has that name, which may mean something else there.
+    """
+
+    sizes: QueueSizes
+    last_id: int
+    has_own_cancel: bool
+
+
+def find_page(queue: 'Queue[T]', state: State | None, after: int, limit: int) -> JobPage[T]:
+    """Return the first jobs with an id above `after`; see `Queue.list_jobs`."""
+    if limit < 1:
+        raise ValueError(f'invalid limit {limit}: pass at least 1')
+    taken = set(chain.from_iterable(queue.taken.values()))
+    numbers = _find_ids(queue, state, after, taken)
+    heapify(numbers)  # linear in any order, unlike `sorted` and `nsmallest`
+    jobs: list[ListedJob[T]] = []
+    size = 0
+    while numbers and len(jobs) < min(limit, MAX_JOBS) and size < PAGE_SIZE:
+        number = heappop(numbers)
+        job = queue.jobs.get(number) or queue.failed[number]
+        listed = _describe(queue, number, job, taken)
+        jobs.append(listed)
+        size += _measure_item(queue, job) + len(ascii((listed.key, listed.error)))
+    return JobPage(jobs, jobs[-1].id if numbers else None)
+
+
+def _find_ids(queue: 'Queue[T]', state: State | None, after: int, taken: set[int]) -> list[int]:
+    jobs = queue.jobs
+    delayed = queue.delayed
+    match state:
+        case 'ready':
+            return [it for it in jobs if it > after and it not in delayed and it not in taken]
+        case 'delayed':
+            return [it for it in jobs if it > after and it in delayed]
+        case 'taken':
+            return [it for it in jobs if it > after and it in taken]
+        case 'failed':
+            return [it for it in queue.failed if it > after]
+        case None:
+            return [it for it in chain(jobs, queue.failed) if it > after]
+
+
+def _describe(queue: 'Queue[T]', number: int, job: Job[T], taken: set[int]) -> ListedJob[T]:
+    state: State
+    ready_at = None
+    if number in queue.failed:
+        state = 'failed'
+    elif number in taken:
+        state = 'taken'
+    elif number in queue.delayed:
+        state = 'delayed'
+        ready_at = queue.delayed[number]
+    else:
+        state = 'ready'
+        ready_at = float(job.since) or None
+    notes = read_notes(queue, number)
+    return ListedJob(
+        id=number,
+        state=state,
+        item=job.item,
+        attempts=job.attempts,
+        priority=job.priority,
+        key=notes.key,
+        error=notes.error,
+        failed_at=notes.failed_at,
+        ready_at=ready_at,
+    )
+
+
+def _measure_item(queue: 'Queue[T]', job: Job[T]) -> int:
+    """Return about the bytes of an item. `Job.size` lacks them if the application made the job."""
+    if job.size >= PAGE_SIZE:
+        return job.size
+    return estimate_size(queue, jobs={0: job}) or len(ascii(job.item))
