@@ -158,8 +158,9 @@ class Handle:
         grace: seconds for the cleanup of the job if this call is cancelled. The lock is held
             meanwhile. A warning is logged after 10 s.
 
-        If the job raises an exception, this is logged, and the lock is released. This process tries
-        to get the lock again after 1 s at first, and after up to 60 s if the job fails repeatedly.
+        If the job raises an exception, it is logged as an error, with its traceback, and the lock
+        is released. This process tries to get the lock again after 1 s at first, and after up to
+        60 s if the job fails repeatedly.
 
         The job runs in a task of its own. If the lock is lost or this call is cancelled, the job is
         cancelled. After a loss, or after `grace`, it is cancelled again every 10 s until it ends.

@@ -96,7 +96,9 @@ class JobPlan(Generic[Result]):
         self._started_at, began_at = None, self._clock()
         try:
             yield
-        except (LockLost, JobFailed) as error:
+        except JobFailed as error:
+            logger.exception('%s', error, exc_info=error.__cause__)  # noqa: TRY401 - the job's name
+        except LockLost as error:
             if not self.results:  # otherwise the job is done, although the lock was lost meanwhile
                 logger.warning('%s', error)
         was_long = self._clock() - began_at > LONGEST_PAUSE
@@ -177,7 +179,7 @@ class JobTask(Generic[Result]):
                 raise JobFailed(self._plan.name, error) from error
             if isinstance(error, Exception):
                 text = 'the job %r failed after it was cancelled: %s'
-                logger.warning(text, self._plan.name, reason_of(error))
+                logger.warning(text, self._plan.name, reason_of(error), exc_info=error)
             raise
         raise InvalidParameters(f'invalid job {self._job!r}: pass an async function')
 

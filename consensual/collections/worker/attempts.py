@@ -12,9 +12,10 @@ from inspect import isawaitable, iscoroutine, iscoroutinefunction
 from queue import SimpleQueue
 from typing import Any, Generic, TypeVar
 
+from consensual import LeaseLost, check_held
 from consensual.collections.jobs import DONE, RETURNED, Delivery, Outcome
 from consensual.collections.worker.options import Options
-from consensual.collections.worker.outcomes import log_failure, outcome_of
+from consensual.collections.worker.outcomes import AttemptLimit, log_failure, outcome_of
 from consensual.collections.worker.sources import HeldJob
 
 T = TypeVar('T')
@@ -37,9 +38,12 @@ class Runner(Generic[T]):
     is_interrupted: returns whether the slot has cancelled the attempt, which is no failure then.
     """
 
-    def __init__(self, options: Options[T], is_interrupted: Callable[[], bool]) -> None:
+    def __init__(
+        self, options: Options[T], limit: AttemptLimit, is_interrupted: Callable[[], bool]
+    ) -> None:
         handler = options.handler
         self._options = options
+        self._limit = limit
         self._is_interrupted = is_interrupted
         self._is_async = iscoroutinefunction(handler) or iscoroutinefunction(type(handler).__call__)
         self._loop = asyncio.get_running_loop()
@@ -60,12 +64,12 @@ class Runner(Generic[T]):
             else:
                 result, raised = await self._call_in_thread(delivery)
                 if raised is not None:
-                    return self._fail(delivery, raised)
+                    return await self._fail(delivery, raised)
             if isawaitable(result):
                 result = await self._await(result, began_at)
         except (Exception, asyncio.CancelledError) as error:
             if not self._is_interrupted():
-                return self._fail(delivery, error)
+                return await self._fail(delivery, error)
             if isinstance(error, Exception):
                 logger.warning('job %d failed after it was cancelled', delivery.id, exc_info=error)
             return RETURNED
@@ -95,17 +99,28 @@ class Runner(Generic[T]):
                 await asyncio.wait([future], timeout=seconds)
             seconds = None
             if not future.done():
-                logger.warning(
-                    'job %d should end now, but a thread cannot be stopped: waiting for it',
-                    delivery.id,
-                )
+                _warn_of_thread(delivery.id)
         return future.result()
 
-    def _fail(self, delivery: Delivery[T], error: BaseException) -> Outcome:
+    async def _fail(self, delivery: Delivery[T], error: BaseException) -> Outcome:
         outcome = outcome_of(error, self._options.retry)
-        log_failure(delivery, outcome, error)
+        if outcome.kind != 'hopeless':
+            with suppress(asyncio.CancelledError):  # the slot knows of it, and needs the outcome
+                await self._limit.refresh()
+        is_last = self._limit.is_last(delivery.attempt, outcome)
+        log_failure(delivery, outcome, error, is_last=is_last)
         _drop_tracebacks(error)
         return outcome
+
+
+def _warn_of_thread(job: int) -> None:
+    text = 'job %d should end now, but a thread cannot be stopped: %s'
+    try:
+        check_held()
+    except LeaseLost as loss:
+        logger.warning(text, job, f'it runs on until it calls check_held(), although {loss}')
+    else:
+        logger.warning(text, job, 'waiting for it')
 
 
 def _drop_tracebacks(error: BaseException) -> None:

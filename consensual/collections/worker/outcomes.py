@@ -1,11 +1,18 @@
 """What the exception of a handler means for its job."""
 
 import logging
+from contextlib import suppress
 from traceback import format_exception_only
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from consensual import QuotaExceeded
+from consensual import ConsensualError, QuotaExceeded, with_timeout
 from consensual.collections.jobs import LEASE_ENDED, Delivery, Outcome, Retry, check_seconds
+
+if TYPE_CHECKING:
+    from consensual.collections.queue import Queue
+
+LIMIT_TIMEOUT = 1.0
+"""Seconds for which a failed attempt waits to learn whether it was the last."""
 
 MAX_ERROR = 1000
 """Maximum number of characters of an error that the queue stores."""
@@ -61,9 +68,36 @@ def _is_caused_by_quota(error: BaseException, depth: int = 20) -> bool:
     return error.__cause__ is not None and _is_caused_by_quota(error.__cause__, depth - 1)
 
 
-def log_failure(delivery: Delivery[Any], outcome: Outcome, error: BaseException) -> None:
-    """Warn of an attempt that has raised an exception."""
-    if isinstance(outcome, Postponement):
+class AttemptLimit:
+    """Tells a worker whether a job gets another attempt, for its log. Only the queue decides it."""
+
+    def __init__(self, queue: 'Queue[Any]', retry: Retry) -> None:
+        self._queue = queue
+        self._retry = retry
+        # While the limit is unknown, any attempt may be the last. A false alarm beats a missed one.
+        self._limit: int | None = retry.attempts or 1
+
+    async def refresh(self) -> None:
+        """Read the queue's limit, which `configure` may have changed."""
+        if self._retry.attempts is None:
+            with suppress(ConsensualError):  # an outage, or a node of release 4
+                ask = with_timeout(self._queue.consensual_max_attempts, LIMIT_TIMEOUT)
+                self._limit = await ask()
+
+    def is_last(self, attempt: int, outcome: Outcome) -> bool:
+        """Return whether a job fails for good with that outcome."""
+        if outcome.kind == 'hopeless':
+            return True
+        if isinstance(outcome, Postponement):
+            return self._limit == 1
+        return self._limit is not None and attempt >= self._limit
+
+
+def log_failure(
+    delivery: Delivery[Any], outcome: Outcome, error: BaseException, *, is_last: bool = False
+) -> None:
+    """Log an attempt that has raised an exception: the last as an error, any other as a warning."""
+    if isinstance(outcome, Postponement) and not is_last:
         text = (
             'the quota has ended attempt %d of job %d, which goes back uncounted unless it has '
             'only one. If it puts jobs into its own queue, use a second queue for them: %s'
@@ -71,4 +105,5 @@ def log_failure(delivery: Delivery[Any], outcome: Outcome, error: BaseException)
         logger.warning(text, delivery.attempt, delivery.id, outcome.error)
         return
     text = 'attempt %d of job %d has failed: %s'
-    logger.warning(text, delivery.attempt, delivery.id, outcome.error, exc_info=error)
+    level = logging.ERROR if is_last else logging.WARNING
+    logger.log(level, text, delivery.attempt, delivery.id, outcome.error, exc_info=error)

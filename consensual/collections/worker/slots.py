@@ -8,6 +8,7 @@ case is the loop in `_Slot._take_jobs`.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -26,7 +27,13 @@ from consensual.collections.jobs import RETURNED, UNREADABLE, Outcome
 from consensual.collections.worker.attempts import Runner
 from consensual.collections.worker.legacy import Fallback
 from consensual.collections.worker.options import Options, Stop
-from consensual.collections.worker.outcomes import LOST, FailJob, Postponement, outcome_of
+from consensual.collections.worker.outcomes import (
+    LOST,
+    AttemptLimit,
+    FailJob,
+    Postponement,
+    outcome_of,
+)
 from consensual.collections.worker.sources import (
     RELEASE_TIME,
     ExchangeSource,
@@ -61,6 +68,7 @@ class Worker(Generic[T]):
         self.queue = queue
         self.options = options
         self.stop = Stop(options.stop)
+        self.attempt_limit = AttemptLimit(queue, options.retry)
         self._source = ExchangeSource(queue, options.retry, self.stop)
         self._fallback = Fallback(queue, options.retry, self.stop)
         self._loop = asyncio.get_running_loop()
@@ -129,7 +137,9 @@ class Worker(Generic[T]):
 
     async def find_source(self, lease: Lease) -> JobSource[T]:
         """Return the commands with which a new lease takes its jobs."""
-        self._source.worker_id = self._source.worker_id or lease
+        if not self._source.worker_id:
+            self._source.worker_id = lease
+            await self.attempt_limit.refresh()  # for attempts that fail in an outage
         return await self._fallback.find_source() or self._source
 
     def warn(self, text: str, error: Exception) -> None:
@@ -155,7 +165,7 @@ class _Slot(Generic[T]):
         self._options = worker.options
         self._stop = worker.stop
         self._loop = asyncio.get_running_loop()
-        self._runner = Runner(worker.options, self._is_interrupted)
+        self._runner = Runner(worker.options, worker.attempt_limit, self._is_interrupted)
         self._job: int | None = None  # the id, from the start of a job until it is reported
         self._attempt: asyncio.Task[Outcome] | None = None
         self._unreported: tuple[HeldJob[T], Outcome] | None = None
@@ -231,14 +241,22 @@ class _Slot(Generic[T]):
     async def _wait_for_last_report(self, loss: LeaseLost) -> None:
         if self._last_report is None or self._unreported is None:
             raise loss
-        _, outcome = self._unreported
-        if outcome is RETURNED:  # the handler was interrupted, so no work is saved by waiting
-            self._warn_of(loss)
-            self._job = None
-            if self._stop.is_set:
-                await try_briefly(self._last_report, None)
-                return
-        await self._within_limit(self._last_report)
+        job, outcome = self._unreported
+        if outcome is not RETURNED:
+            await self._within_limit(self._last_report)
+            return
+        self._warn_of(loss)
+        self._job = None
+        if self._stop.is_set:  # the handler was interrupted, so no work is saved by waiting
+            await try_briefly(self._last_report, None)
+            return
+        with suppress(LeaseLost):  # then the end of the lease has failed the attempt
+            await self._within_limit(self._last_report)
+        limit = self._worker.attempt_limit
+        await limit.refresh()
+        if limit.is_last(job.attempt, LOST):
+            text = 'attempt %d of job %d has failed: %s'
+            logger.error(text, job.attempt, job.id, loss, exc_info=loss)
 
     async def _use(self, lease: Lease) -> None:
         """Work with a lease. It must end afterwards."""
@@ -332,5 +350,5 @@ class _Slot(Generic[T]):
                 'the work was done, but its result cannot be kept. Return JSON values within '
                 f'1 MiB, such as dataclasses.asdict(result) for a dataclass ({error})'
             )
-        logger.error('job %d has failed: %s', job.id, failure)
+            logger.exception('job %d has failed: %s', job.id, failure)
         return await send(lease, job, outcome_of(failure, self._options.retry))

@@ -110,7 +110,7 @@ async def test_local_variables_of_a_failed_handler_are_freed_at_once(kind, caplo
             await cluster.state.configure(max_size=0)
         fail(item)
 
-    caplog.set_level('ERROR', 'consensual')  # a stored record would keep the traceback
+    caplog.set_level('CRITICAL', 'consensual')  # a stored record would keep the traceback
     handler = fail if kind == 'plain' else fail_later
     limit = 0.001 if kind == 'late' else None
     gc.disable()
