@@ -190,7 +190,8 @@ class Preparation:
                 f'{command!r} was not applied: {self._node_id} does not know yet which commands '
                 'the versions of the other nodes have; retry later'
             )
-        if outdated := ', '.join(self.voters_without(command)):
+        if voters := self.voters_without(command):
+            outdated = ', '.join(voters)
             raise UnknownAction(
                 f'the command {command!r} was not sent, because it would stop {outdated}: the '
                 'application there does not have it. Start the newest version there, then retry'

@@ -5,7 +5,9 @@ sorting. Any other value goes to the form. As in `dataclasses`, the test is gene
 type, because a loop over the fields would take longer than all the rest of a call's encoding::
 
     def test_0(value):
-        return type(value) is Item and type(value.name) is str and test_1(value.sizes)
+        if type(value) is Item and type(value.name) is str and test_1(value.sizes):
+            return True
+        return False
 
 The source has only names of fields that are identifiers, and never a value.
 """
@@ -42,6 +44,13 @@ _LEAF_TESTS: dict[type, str] = {
     inspect.TimeType: f'type({{0}}) is time and {_IS_UNMARKED}',
 }
 _NUMBER = '(isfinite({0}) if type({0}) is float else type({0}) is int and {0}.bit_length() <= 53)'
+
+# In an `if`, each `and` is only a jump. In a `return`, it would also have to keep its operand.
+_ALL = """
+    if {test}:
+        return True
+    return False
+"""
 
 _LOOP = """
     if type(value) is not {cls}:
@@ -112,7 +121,7 @@ class _Source:
                 tests = self._record_tests(form)
             case _:
                 tests = [self._test(form, 'value')]
-        return f'return {" and ".join(tests)}'
+        return _ALL.format(test=' and '.join(tests))
 
     def _test(self, form: Form, value: str) -> str:
         """Return the expression that tests another one."""

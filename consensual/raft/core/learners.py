@@ -367,6 +367,8 @@ def _remove_learners(state: State, leader: Leader) -> bool:
     is a member that lost its data, it is still a voter with its old incarnation, and the leader
     will add it again later.
     """
+    if not state.configuration.learners:
+        return False
     if replication.has_stalled(state, leader):  # replies of the learners may still be unread
         return False
     reasons = {

@@ -21,7 +21,7 @@ def quorum_value(groups: VoterGroups, value_of: Callable[[Member], int]) -> int:
     value_of: returns what a voter has reached: its match index, or the number of a message that it
         has replied to.
     """
-    return min(_majority_value([value_of(voter) for voter in group]) for group in groups)
+    return min(_majority_value([*map(value_of, group)]) for group in groups)
 
 
 def _majority_value(values: list[int]) -> int:

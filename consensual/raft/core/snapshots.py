@@ -48,12 +48,13 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
         return False
     if state.is_snapshot_unreadable:
         return applied_index > covered
-    new = state.log.count(state.snapshot_index + 1, applied_index)
+    new = log.count(covered + 1, applied_index)
     size = log.size(covered + 1, applied_index)
     growth = max(new / state.settings.snapshot_every, size / log_limit(state))  # 1: enough
-    if half := _size(last_snapshot) // 2:
+    last_size = _size(last_snapshot)
+    if half := last_size // 2:
         growth = min(growth, size / half)
-    if _size(last_snapshot) < LARGE_SNAPSHOT or not 0 < growth < LATEST_TURN:
+    if last_size < LARGE_SNAPSHOT or not 0 < growth < LATEST_TURN:
         return growth >= 1
     return _has_turn(state, applied_index + batched, new, round(new / growth))
 

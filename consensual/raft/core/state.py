@@ -256,6 +256,7 @@ class State:
         'effects',
         'foreign_peer',
         'has_all_configurations',
+        'id',
         'incarnation',
         'incoming_snapshot',
         'is_attached',
@@ -300,6 +301,7 @@ class State:
         now: float,
     ) -> None:
         self.address = address
+        self.id = address.id
         self.settings = settings
         self.random = random
         self.now = self.write_started_at = now
@@ -358,11 +360,6 @@ class State:
         )
 
     # identity
-
-    @property
-    def id(self) -> NodeId:
-        """The id of this node."""
-        return self.address.id
 
     @property
     def hard_state(self) -> HardState:
@@ -595,12 +592,10 @@ class State:
     @property
     def leader(self) -> NodeId | None:
         """The leader of the current term, as far as this node knows; None if unknown."""
-        match self.role:
-            case Leader():
-                return self.id
-            case Follower(leader=leader):
-                return leader
-        return None
+        role = self.role
+        if isinstance(role, Follower):
+            return role.leader
+        return self.id if isinstance(role, Leader) else None
 
     def sample_election_deadline(self) -> float:
         """Return a random time between T and 2T from now (§5.2)."""

@@ -72,7 +72,7 @@ class Run:
         runtime.make_report = reports.encode
         runtime.applier.session_limit = runtime.settings.session_limit
         # Components that add or count commands come before `command_requests`, which sends them.
-        runtime.components = runtime.applier.components = (
+        runtime.components = (
             runtime.workload,
             self.verifier,
             Divergence(runtime, reports, self.verifier, self.snapshotter),
@@ -89,6 +89,7 @@ class Run:
             joining,
             runtime.metrics_reporter,
         )
+        runtime.applier.set_components(runtime.components)
 
 
 class Lifecycle:

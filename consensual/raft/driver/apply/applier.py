@@ -145,7 +145,7 @@ class Applier:
         self.applied_index = self.restored_index = self.covered_count = self.resets = 0
         self.fatal_error: ConsensualError | None = None
         self.is_suspect = False
-        self.components: Sequence[Component] = ()
+        self.set_components(())
         self.session_limit = CAPACITY
         self.machine = GuardedMachine(state_machine)
         self.captures = StateCaptures(self.machine, self.run)
@@ -176,6 +176,16 @@ class Applier:
         # Active while a handler runs. Then the node rejects calls from it that would deadlock.
         self._handler_call = HandlerCall(self._scheduler)
         protect(logger)  # for all components of the node
+
+    def set_components(self, components: Sequence[Component]) -> None:
+        """Replace `components`. The frequent hooks are called only where they are overridden."""
+        self.components = components
+        self._command_listeners = [
+            it for it in components if type(it).commands_applied is not Component.commands_applied
+        ]
+        self._index_listeners = [
+            it for it in components if type(it).index_advanced is not Component.index_advanced
+        ]
 
     @property
     def started_index(self) -> int:
@@ -595,7 +605,7 @@ class Applier:
     def _report(self, index: int, commands: EntryCommands) -> None:
         """Report the new outcomes. After the entry's last command, mark the entry as applied."""
         if (applied := commands.take_applied()).sequences:
-            for component in self.components:
+            for component in self._command_listeners:
                 component.commands_applied(index, applied)
         if commands.is_complete:
             self.applied_index, self._commands = index, None
@@ -606,5 +616,5 @@ class Applier:
             component.configuration_applied(index, applied)
 
     def _report_index(self) -> None:
-        for component in self.components:
+        for component in self._index_listeners:
             component.index_advanced()
