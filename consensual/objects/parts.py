@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Callable
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
@@ -41,6 +42,7 @@ class ReplicatedPart:
         self.proxy: object = None  # for methods with `at_caller`; made at the first call
         self.quota: ObjectQuota | None = None  # while it counts for one
         self._holder, self._name = holder, name
+        self._follow_path = attrgetter(self.path)
         self._first = self.registered = instance
         self._was_connected = False
         methods = _methods_of(type_)
@@ -60,7 +62,10 @@ class ReplicatedPart:
         """The object that is in this place now; None if there is none."""
         if self._holder is None:
             return self.root
-        return getattr(self._holder.instance, self._name, None)
+        try:
+            return self._follow_path(self.root)
+        except AttributeError:
+            return None
 
     def put_back(self) -> None:
         """Put the first object into this place again, to restore a snapshot into it."""

@@ -8,7 +8,6 @@ depend on both, so nothing here may depend on a node's memory, or on its version
 import re
 from collections.abc import Callable, Collection
 from operator import attrgetter
-from types import NoneType
 from typing import Annotated, Any
 
 from msgspec import Meta, json
@@ -33,8 +32,9 @@ PROTOCOL = 4
 RESERVE_PROTOCOL = 5
 """The first protocol version in which a part can grow beyond the quota; see `quota_of`."""
 
-OVERHEADS = {dict: 72, list: 24, str: 24, int: 8, float: 8, bool: 8, NoneType: 8}
-"""Bytes that each JSON value counts beside its text.
+VALUE_SIZE = 8
+OVERHEADS: dict[type, int] = {dict: 72, list: 24, str: 24}
+"""Bytes that each JSON value counts beside its text; `VALUE_SIZE` for all other types.
 
 Replicated state depends on them, so only a new protocol version can change them."""
 
@@ -57,7 +57,10 @@ def estimate_size(part: object, /, **values: object) -> int:
     place = ReplicatedPart.find(part)
     if place is None or place.quota is None:
         return 0
-    return sum(place.quota.estimate(place, name, value) for name, value in values.items())
+    size = 0
+    for name, value in values.items():
+        size += place.quota.estimate(place, name, value)
+    return size
 
 
 def within_quota(part: object, /) -> bool:
@@ -84,21 +87,21 @@ def quota_of(part: object, /) -> 'SharedQuota | None':
     place = ReplicatedPart.find(part)
     if place is None or place.quota is None:
         return None
-    if place.quota.limit is None or place.quota.protocol_version < RESERVE_PROTOCOL:
-        return None
-    return SharedQuota(place.quota, place, place.quota.limit)
+    return place.quota.shares.get(place)
 
 
 class SharedQuota:
-    """The quota as one part sees it; the same on all nodes.
-
-    limit: in bytes.
-    """
+    """The quota as one part sees it; the same on all nodes."""
 
     def __init__(self, quota: 'ObjectQuota', place: ReplicatedPart, limit: int) -> None:
-        self.limit = limit
+        self._limit = limit
         self._quota = quota
         self._place = place
+
+    @property
+    def limit(self) -> int:
+        """The quota, in bytes."""
+        return self._limit
 
     @property
     def used(self) -> int:
@@ -130,6 +133,7 @@ class ObjectQuota:
     refusals: the checks that have failed in this process, in commands and in conditions.
     is_needed: a part of this node's version has a `QuotaUsage`.
     parts: those that count in the active version, in the order of their paths.
+    shares: the result of `quota_of` for each of them.
     is_in_condition: a condition runs before its command, or for a caller that waits.
     handler: that of the command that sets the limit. Only `Operations.administer` can send it.
     """
@@ -139,6 +143,7 @@ class ObjectQuota:
         self.refusals = 0
         self.protocol_version = 1
         self.parts: list[ReplicatedPart] = []
+        self.shares: dict[ReplicatedPart, SharedQuota] = {}
         self.is_in_condition = False
         self._declared = [
             (part, name)
@@ -167,6 +172,13 @@ class ObjectQuota:
         self.parts = sorted(counted, key=attrgetter('path'))
         for part, _ in self._declared:
             part.quota = self if part in counted else None
+        self._update_shares()
+
+    def _update_shares(self) -> None:
+        if self.limit is None or self.protocol_version < RESERVE_PROTOCOL:
+            self.shares = {}
+        else:
+            self.shares = {part: SharedQuota(self, part, self.limit) for part in self.parts}
 
     def _find_downgrade(self, part: ReplicatedPart, name: str) -> Downgrade | None:
         return None if self._schema is None else self._schema.find_downgrade(part.prefix + name)
@@ -174,11 +186,15 @@ class ObjectQuota:
     def set_limit(self, limit: int | None) -> None:
         """Replace the limit, by a command, a snapshot or a reset."""
         self.limit, self._admitted = limit, 0
+        self._update_shares()
 
     @property
     def used(self) -> int:
         """The bytes that all parts count."""
-        return sum(getattr(part.instance, name, 0) for part, name in self._usages)
+        used = 0
+        for part, name in self._usages:
+            used += getattr(part.instance, name, 0)
+        return used
 
     @property
     def has_room(self) -> bool:
@@ -250,7 +266,10 @@ class ObjectQuota:
             stored = downgrade(decode(copier.describe(value, self._rules)))
         except ValueError:  # the next snapshot reports it
             return 0
-        return len(encode(stored)) + _overhead_of(stored)
+        text = encode(stored)
+        # The attribute itself is there anyway.
+        size = len(text) + _overhead_of(text) - OVERHEADS.get(type(stored), VALUE_SIZE)
+        return size if text.isascii() else size + _widening_of(stored)
 
 
 ADVICE = (
@@ -260,16 +279,30 @@ ADVICE = (
 """Outcomes of old log entries have this text, so it must not change."""
 
 
-def _overhead_of(value: Any) -> int:
-    """Return what a value of JSON types counts beside its text."""
-    size, values = -OVERHEADS[type(value)], [value]  # the attribute itself is there anyway
+def _overhead_of(text: bytes) -> int:
+    """Return the `OVERHEADS` of all values in a JSON text without spaces between its tokens."""
+    pieces = text.replace(b'\\\\', b'').replace(b'\\"', b'').split(b'"')
+    outline = b's'.join(pieces[::2])  # {"a":["b",1]} becomes {s:[s,1]}
+    strings = len(pieces) // 2 - outline.count(b':')  # without the keys
+    dicts = outline.count(b'{')
+    lists = outline.count(b'[')
+    # Values that contain no others are separated by exactly one comma.
+    leaves = outline.count(b',') + 1
+    others = leaves - strings - outline.count(b'{}') - outline.count(b'[]')
+    containers = dicts * OVERHEADS[dict] + lists * OVERHEADS[list]
+    return containers + strings * OVERHEADS[str] + others * VALUE_SIZE
+
+
+def _widening_of(value: object) -> int:
+    """Return what the strings in a value of JSON types count because they are not ASCII."""
+    size = 0
+    values = [value]
     for each in values:  # the list grows meanwhile
-        size += OVERHEADS[kind := type(each)]
-        if kind is dict:
+        if type(each) is dict:
             values += each.values()
-        elif kind is list:
+        elif type(each) is list:
             values += each
-        elif kind is str and not each.isascii():  # one character can widen all; see PEP 393
+        elif type(each) is str and not each.isascii():  # one character can widen all; see PEP 393
             size += len(each) * (2 if _WIDEST.search(each) else 1)
     return size
 
