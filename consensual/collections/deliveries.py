@@ -19,6 +19,7 @@ from consensual.collections.jobs import (
     Holder,
     Job,
     Outcome,
+    Report,
     Retry,
 )
 from consensual.collections.legacy import has_ledger
@@ -97,22 +98,21 @@ def find_held(queue: 'Queue[T]', lease: Lease) -> Assignment[T] | None:
 
 
 def exchange(
-    queue: 'Queue[T]', ended: list[tuple[Lease, int]], outcome: Outcome | None, *, goes_on: bool
+    queue: 'Queue[T]', reports: list[Report], *, goes_on: bool
 ) -> list[Assignment[T] | None]:
     """End deliveries, and give their leases the next jobs; see `Queue.consensual_exchange`."""
     holders = queue.consensual_ledger.holders
     lowest_token = context().token
-    outcome = outcome or DONE
     size = 0
-    for lease, token in ended:
+    for lease, token, outcome in reports:
         holder = holders.get(lease)
         held = queue.taken.get(lease)
         if holder is None or holder.token != token or not held:
             continue  # that delivery has ended already
-        settle(queue, lease, next(iter(held)), outcome)
+        settle(queue, lease, next(iter(held)), outcome or DONE)
         if goes_on and size < EXCHANGE_SIZE:
             size += _assign(queue, lease, holder, lowest_token)
-    return [find_held(queue, lease) for lease, _ in ended]
+    return [find_held(queue, lease) for lease, _, _ in reports]
 
 
 def release(queue: 'Queue[T]', lease: Lease, outcome: Outcome) -> None:
@@ -195,6 +195,8 @@ def _is_suspect(queue: 'Queue[T]', number: int, retry: Retry) -> bool:
     one attempt is left.
     """
     losses = lifecycle.read_notes(queue, number).losses
+    if not losses:
+        return False
     is_last = queue.jobs[number].attempts + 1 >= lifecycle.find_attempt_limit(queue, retry)
     return losses >= (1 if is_last else 2)
 

@@ -130,6 +130,9 @@ class Outcome:
     delay: float | None = None
 
 
+Report = tuple[Lease, int, Outcome | None]
+"""The lease and the token of a delivery, and how it has ended. None is short for `DONE`."""
+
 DONE = Outcome('done')
 RETURNED = Outcome('returned')
 UNREADABLE = Outcome('unreadable')
@@ -228,13 +231,15 @@ class Tally:
         """Count a job."""
         self.count += 1
         self.size += job.size
-        self.unsized += job.size == 0
+        if not job.size:
+            self.unsized += 1
 
     def remove(self, job: Job[T]) -> None:
         """Stop counting a job."""
         self.count -= 1
         self.size -= job.size
-        self.unsized -= job.size == 0
+        if not job.size:
+            self.unsized -= 1
 
     def find_drift(self, jobs: Mapping[int, Job[T]]) -> int:
         """Return how many jobs the application has at least removed, added or replaced."""

@@ -8,7 +8,7 @@ from heapq import heapify, heappop, heappush
 from math import inf
 from typing import TYPE_CHECKING, Literal, TypeVar
 
-from consensual import ConsensualError, context, estimate_size
+from consensual import ConsensualError, Context, context, estimate_size
 from consensual.collections import results, room
 from consensual.collections.jobs import Job, JobStatus, Notes, Outcome, Retry
 from consensual.collections.legacy import has_ledger
@@ -30,9 +30,11 @@ POSTPONE = Retry(delay=1.0, factor=2.0, max_delay=60.0)
 # Into the queue.
 
 
-def add(queue: 'Queue[T]', job: Job[T], delay: float, key: str | None, keep: float) -> int:
+def add(
+    queue: 'Queue[T]', job: Job[T], delay: float, key: str | None, keep: float, now: Context
+) -> int:
     """Add a new job, and return its id; see `Queue.put`."""
-    number = max(queue.last_id, _lowest_id()) + 1
+    number = max(queue.last_id, _lowest_id(now)) + 1
     size = estimate_size(queue, jobs={number: job})
     if size and delay > 0:
         size += room.TIMER_SIZE
@@ -49,9 +51,8 @@ def add(queue: 'Queue[T]', job: Job[T], delay: float, key: str | None, keep: flo
     return number
 
 
-def _lowest_id() -> int:
+def _lowest_id(now: Context) -> int:
     """Return 0, or after a recovery a number above the ids of all jobs that may have been lost."""
-    now = context()
     if now.protocol_version < 4:
         return 0
     return now.token - now.index
@@ -119,7 +120,7 @@ def fail(queue: 'Queue[T]', number: int, outcome: Outcome) -> None:
         queue.failed[number] = queue.jobs.pop(number)
         room.uncount(queue, job)
         room.count(queue, job, is_failed=True)
-        _free_key(queue, number)
+        _free_key(queue, read_notes(queue, number).key)
         return
     delay = _find_retry_delay(queue, number, outcome)
     offer_again(queue, number, delay)
@@ -206,11 +207,12 @@ def remove(
     ledger = queue.consensual_ledger
     job = queue.jobs.pop(number)
     room.uncount(queue, job)
-    ledger.uncount_ready(job)
+    if job.since:
+        ledger.uncount_ready(job)
     if number not in ledger.notes:
         return
-    _free_key(queue, number)
     notes = ledger.notes.pop(number)
+    _free_key(queue, notes.key)
     if notes.keep > 0:
         status = JobStatus(state, job.attempts, notes.error, result)
         results.keep(queue, number, status, notes.keep)
@@ -276,7 +278,6 @@ def has_key(queue: 'Queue[T]', key: str | None) -> bool:
     return key is not None and queue.consensual_ledger.keys.get(key) in queue.jobs
 
 
-def _free_key(queue: 'Queue[T]', number: int) -> None:
-    key = read_notes(queue, number).key
+def _free_key(queue: 'Queue[T]', key: str | None) -> None:
     if key is not None:
         queue.consensual_ledger.keys.pop(key, None)

@@ -56,6 +56,7 @@ from consensual import (
     after_migration,
     at_caller,
     command,
+    context,
     direct,
     metrics,
     on_lease_end,
@@ -81,6 +82,7 @@ from consensual.collections.jobs import (
     Ledger,
     Outcome,
     QueueSizes,
+    Report,
     Results,
     Retry,
     Tallies,
@@ -158,16 +160,17 @@ class Queue(Generic[T]):
             its handler. That must be JSON within 1 MiB. Results count towards the quota. If one
             would exceed it by a quarter, the oldest results of all queues are dropped early.
         """
-        if (key is not None or keep) and not legacy.has_ledger():  # by `direct`
+        now = context()
+        if (key is not None or keep) and now.protocol_version < 4:  # by `direct`
             raise RuntimeError('key and keep need protocol version 4: run `consensual upgrade`')
         check_seconds('keep', keep)
         if key is not None and lifecycle.has_key(self, key):
             return self.consensual_ledger.keys[key]
         if not self._has_room():
             raise OverflowError(f'the queue is full: it has {len(self.jobs)} jobs')
-        room.admit(self)
+        room.admit(self, now)
         results.plan_expiry(self)  # in case that no timer was left for them
-        return lifecycle.add(self, Job(item, priority), delay, key, keep)
+        return lifecycle.add(self, Job(item, priority), delay, key, keep, now)
 
     @command
     def cancel(self, id: int) -> bool:  # noqa: A002
@@ -383,7 +386,13 @@ class Queue(Generic[T]):
         outcome: None if they are done.
         goes_on: False if the leases take no further jobs.
         """
-        return exchange(self, deliveries, outcome, goes_on=goes_on)
+        reports = [(lease, token, outcome) for lease, token in deliveries]
+        return exchange(self, reports, goes_on=goes_on)
+
+    @command(urgent=True)
+    def consensual_report(self, reports: list[Report], goes_on: bool) -> list[Assignment[T] | None]:
+        """For `work`: like `consensual_exchange`, with an outcome for each delivery."""
+        return exchange(self, reports, goes_on=goes_on)
 
     @command(urgent=True)
     def consensual_release(self, lease: Lease, outcome: Outcome) -> None:

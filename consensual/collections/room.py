@@ -14,7 +14,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from consensual import SharedQuota, context, quota_of
+from consensual import Context, SharedQuota, quota_of
 from consensual.collections import legacy
 from consensual.collections.jobs import Job, Tallies, Tally
 
@@ -65,9 +65,9 @@ def can_put(queue: 'Queue[T]') -> bool:
     return True
 
 
-def admit(queue: 'Queue[T]') -> None:
+def admit(queue: 'Queue[T]', now: Context) -> None:
     """Raise `QuotaExceeded` unless the present command may add a job. Correct drifted sums."""
-    if context().protocol_version < 5:
+    if now.protocol_version < 5:
         legacy.admit(queue)
         return
     drift = _find_drift(queue)

@@ -25,11 +25,15 @@ logger = logging.getLogger('consensual')
 
 
 class Fallback(Generic[T]):
-    """Asks the nodes whether a worker needs one of these sources, once for all its slots."""
+    """Asks the nodes whether a worker needs one of these sources, once for all its slots.
+
+    protocol_version: the active one, at the latest check.
+    """
 
     def __init__(self, queue: 'Queue[T]', retry: Retry, stop: Stop) -> None:
         self._queue = queue
         self._source: JobSource[T] | None = _Protocol3Source(queue, retry, stop)
+        self.protocol_version = 0
         self._checking = asyncio.Lock()
         self._next_check = -inf
 
@@ -41,7 +45,8 @@ class Fallback(Generic[T]):
             return self._source
 
     async def _check(self) -> None:
-        if await cluster_of(self._queue).find_protocol_version() < 4:
+        self.protocol_version = await cluster_of(self._queue).find_protocol_version()
+        if self.protocol_version < 4:
             if self._next_check == -inf:
                 logger.warning(
                     'until protocol version 4 is active, work() treats jobs as take() does: it is '

@@ -140,7 +140,9 @@ class Worker(Generic[T]):
         if not self._source.worker_id:
             self._source.worker_id = lease
             await self.attempt_limit.refresh()  # for attempts that fail in an outage
-        return await self._fallback.find_source() or self._source
+        fallback = await self._fallback.find_source()
+        self._source.shares_outcomes = self._fallback.protocol_version >= 5
+        return fallback or self._source
 
     def warn(self, text: str, error: Exception) -> None:
         """Log what all slots may meet at once, at most once a second."""

@@ -11,14 +11,16 @@ from typing import TYPE_CHECKING, Generic, NamedTuple, Protocol, TypeVar
 
 from consensual import (
     ConsensualError,
+    InvalidParameters,
     Lease,
     LeaseLost,
+    ProcessorFailed,
     ResultTooLarge,
     UnknownAction,
     retry_temporary,
     with_strict_result,
 )
-from consensual.collections.jobs import DONE, RETURNED, Assignment, Outcome, Retry
+from consensual.collections.jobs import DONE, RETURNED, Assignment, Outcome, Report, Retry
 from consensual.collections.worker.options import Stop
 from consensual.collections.worker.outcomes import LOST, Postponement
 
@@ -51,6 +53,10 @@ class Unreadable(Exception):
     """The lease holds a job that does not fit to the classes of this process."""
 
 
+class _SpoiltBatch(Exception):
+    """A batch has failed, perhaps for one result, or for its size. Each slot then reports alone."""
+
+
 class JobSource(Protocol[T]):
     """The commands of a worker: `ExchangeSource`, or one in `legacy`.
 
@@ -81,19 +87,22 @@ class ExchangeSource(JobSource[T]):
     The slots that are done in the same iteration of the event loop share one exchange.
 
     worker_id: the worker's first lease. By it, the queue knows which leases belong together.
+    shares_outcomes: results and failures share it, too. That needs protocol version 5.
     """
 
     reuses_leases = True
 
     def __init__(self, queue: 'Queue[T]', retry: Retry, stop: Stop) -> None:
         self.worker_id = 0
+        self.shares_outcomes = False
         self._queue = queue
         self._retry = retry
         self._stop = stop
         self._loop = asyncio.get_running_loop()
         self._claim = with_strict_result(queue.consensual_claim)
         self._exchange = with_strict_result(queue.consensual_exchange)
-        self._finished: dict[tuple[Lease, int], asyncio.Future[Assignment[T] | None]] = {}
+        self._report = with_strict_result(queue.consensual_report)
+        self._finished: dict[asyncio.Future[Assignment[T] | None], Report] = {}
         self._senders: dict[asyncio.Task[None], None] = {}
 
     async def take(self, lease: Lease) -> HeldJob[T] | None:
@@ -103,8 +112,8 @@ class ExchangeSource(JobSource[T]):
     async def report(self, lease: Lease, job: HeldJob[T], outcome: Outcome) -> HeldJob[T] | None:
         """See `JobSource.report`."""
         send: Callable[[], Awaitable[Assignment[T] | None]]
-        if outcome is DONE:
-            send = partial(self._exchange_in_batch, lease, job.token)
+        if outcome is DONE or self.shares_outcomes:
+            send = partial(self._exchange_in_batch, lease, job.token, outcome)
         else:
             send = partial(self._exchange_alone, lease, job.token, outcome)
         return await self._read(lease, retry_temporary(send))
@@ -156,22 +165,28 @@ class ExchangeSource(JobSource[T]):
         [job] = await self._exchange([(lease, token)], outcome, goes_on=goes_on)
         return job
 
-    def _exchange_in_batch(self, lease: Lease, token: int) -> Awaitable[Assignment[T] | None]:
-        future = self._finished[lease, token] = self._loop.create_future()
+    async def _exchange_in_batch(
+        self, lease: Lease, token: int, outcome: Outcome
+    ) -> Assignment[T] | None:
+        future: asyncio.Future[Assignment[T] | None] = self._loop.create_future()
+        self._finished[future] = lease, token, None if outcome is DONE else outcome
         begins_batch = len(self._finished) % MAX_BATCH == 1
         if begins_batch:
             sender = self._loop.create_task(self._send_batch())
             self._senders[sender] = None
             sender.add_done_callback(self._senders.pop)
-        return future
+        try:
+            return await future
+        except _SpoiltBatch:  # by its token, a report that was applied changes nothing again
+            return await self._exchange_alone(lease, token, outcome)
 
     async def _send_batch(self) -> None:
         if asyncio.current_task() not in self._senders:  # an eager task: let the others finish
             await asyncio.sleep(0)
-        deliveries = [*islice(self._finished, MAX_BATCH)]
-        futures = [*map(self._finished.pop, deliveries)]
+        futures = [*islice(self._finished, MAX_BATCH)]
+        reports = [*map(self._finished.pop, futures)]
         try:
-            jobs = await self._exchange(deliveries, None, goes_on=not self._stop.is_set)
+            jobs = await self._send_reports(reports)
         except Exception as error:  # noqa: BLE001 - the slots handle it
             for future in futures:
                 if not future.done():
@@ -180,6 +195,16 @@ class ExchangeSource(JobSource[T]):
         for future, job in zip(futures, jobs, strict=True):
             if not future.done():
                 future.set_result(job)
+
+    async def _send_reports(self, reports: list[Report]) -> list[Assignment[T] | None]:
+        goes_on = not self._stop.is_set
+        done = [(lease, token) for lease, token, outcome in reports if outcome is None]
+        if len(done) == len(reports):
+            return await self._exchange(done, None, goes_on=goes_on)
+        try:
+            return await self._report(reports, goes_on=goes_on)
+        except (InvalidParameters, ProcessorFailed, UnknownAction) as error:
+            raise _SpoiltBatch from error
 
 
 async def read_held(queue: 'Queue[T]', lease: Lease) -> HeldJob[T] | None:

@@ -107,10 +107,11 @@ NAMES: dict[int, dict[str, str]] = {
         'Results': 'kept by_age by_expiry timer_at dropped dropped_at',
         'Queue': (
             'consensual_results consensual_tallies consensual_expire_results consensual_postpone '
-            'consensual_acquit'
+            'consensual_report consensual_acquit'
         ),
         'Queue.consensual_expire_results': '',
         'Queue.consensual_postpone': 'lease error retry',
+        'Queue.consensual_report': 'reports goes_on',
         'Queue.consensual_acquit': 'id',
     },
 }
