@@ -9,14 +9,15 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
+from consensual.testing.deployment.pipelines import run_pipeline
 from consensual.testing.deployment.soak import run_deployment
 from consensual.testing.soak import Report, draw_plan, run_plan, with_lasting_faults
 
 PROGRESS_INTERVAL = 5.0
 """Seconds of real time between two progress messages."""
 
-LASTING_EVERY = 4
-"""Without `--lasting`, one of so many seeds has lasting faults."""
+EXTRA_EVERY = 4
+"""One of so many seeds also has lasting faults, or with `--clients`, a pipeline."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -70,7 +71,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         action='store_const',
         dest='scenario',
         const='lasting',
-        help=f'like --replicas, but every seed, not one of {LASTING_EVERY}, streams its snapshots '
+        help=f'like --replicas, but every seed, not one of {EXTRA_EVERY}, streams its snapshots '
         'through SQLite, and must make progress while a minority stays dead or cut off',
     )
     scenario.add_argument(
@@ -80,6 +81,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         const='clients',
         help='simulate a deployment instead: real clients, collections, locks and jobs, whose '
         'callers retry, are cancelled and fail (needs the extra "http")',
+    )
+    scenario.add_argument(
+        '--pipelines',
+        action='store_const',
+        dest='scenario',
+        const='pipelines',
+        help=f'run only what --clients adds to one seed of {EXTRA_EVERY}: producers outrun a '
+        'pipeline of queues with tiny limits, which must drain afterwards',
     )
     options = parser.parse_args(arguments)
     if not options.traces.is_dir():
@@ -107,12 +116,31 @@ def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
     return parse
 
 
+def _has_extra(seed: int) -> bool:
+    return (seed + 1) % EXTRA_EVERY == 0
+
+
+def _run_seed(
+    seed: int, seconds: float, trace: Path | None = None, *, scenario: str | None
+) -> Report:
+    """Simulate a seed. If a path is given, save the trace of its last simulation."""
+    if scenario == 'pipelines':
+        return run_pipeline(seed, seconds, trace)
+    if scenario != 'clients':
+        return _run_cluster(seed, seconds, trace, scenario=scenario)
+    report = run_deployment(seed, seconds, trace)
+    if _has_extra(seed) and not report.broken:
+        report.add(run_pipeline(seed, seconds, trace))
+        report.seeds = 1
+    return report
+
+
 def _run_cluster(
     seed: int, seconds: float, trace: Path | None = None, *, scenario: str | None
 ) -> Report:
     """Simulate the plan of a seed. Save its trace if a path is given."""
     plan = draw_plan(seed, seconds, has_replicas=scenario in ('replicas', 'lasting'))
-    if scenario == 'lasting' or (seed + 1) % LASTING_EVERY == 0:
+    if scenario == 'lasting' or _has_extra(seed):
         plan = with_lasting_faults(plan)
     if trace is None:
         return run_plan(plan)
@@ -126,7 +154,7 @@ def _run_soak(
     first: int, count: int, seconds: float, trace_directory: Path, scenario: str | None
 ) -> int:
     """Run `count` simulations from the seed `first` on, print the results, return the status."""
-    run = run_deployment if scenario == 'clients' else partial(_run_cluster, scenario=scenario)
+    run = partial(_run_seed, scenario=scenario)
     options = f'--seconds {seconds:.10g}'
     if scenario is not None:
         options += f' --{scenario}'

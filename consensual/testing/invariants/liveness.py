@@ -35,7 +35,7 @@ def settle(simulation: Simulation) -> None:
     checker = simulation.world.checker
     simulation.settled += 1
     simulation.heal()
-    _start_all(simulation)
+    start_all(simulation)
     if not simulation.run_until(lambda: not _open_calls(simulation), CALL_TIMEOUT):
         checker.report(
             'every_call_ends',
@@ -62,7 +62,8 @@ def start_node(node: SimulatedNode) -> None:
         node.start()
 
 
-def _start_all(simulation: Simulation) -> None:
+def start_all(simulation: Simulation) -> None:
+    """Start all nodes and clients that have crashed or stopped."""
     for node in simulation:
         start_node(node)
     for client in [*simulation.world.clients.values()]:

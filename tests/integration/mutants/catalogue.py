@@ -14,6 +14,7 @@ from tests.integration.mutants.compaction import SENDING, TAKING
 from tests.integration.mutants.elections import DURABLE, ELECTIONS
 from tests.integration.mutants.files import FILES
 from tests.integration.mutants.founding import FOUNDED
+from tests.integration.mutants.full_queues import FULL_QUEUES
 from tests.integration.mutants.installing import INSTALLING, RESTORING
 from tests.integration.mutants.limits import LIMITS
 from tests.integration.mutants.logs import LOGS
@@ -43,6 +44,7 @@ MUTANTS = (
     *CALLERS,
     *REPLICAS,
     *PROGRESS,
+    *FULL_QUEUES,
 )
 TESTED = (
     *TAKING,

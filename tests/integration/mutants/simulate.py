@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 
 from consensual.testing import InvariantViolation, Simulation
+from consensual.testing.deployment.pipelines import run_pipeline
 from consensual.testing.deployment.soak import run_deployment
 from consensual.testing.soak import draw_plan, run_plan, with_lasting_faults
 from tests.unit.simulation import workshop
@@ -76,6 +77,10 @@ if __name__ == '__main__':
         )
     elif scenario == 'lasting':
         found = find_invariant(play_lasting, [*map(int, seeds)], invariant)
+    elif scenario == 'pipelines':
+        found = find_invariant(
+            lambda seed: run_pipeline(seed, 10.0).broken, [*map(int, seeds)], invariant
+        )
     elif scenario == 'clients':
         found = find_invariant(
             lambda seed: run_deployment(seed, float(seconds)).broken, [*map(int, seeds)], invariant

@@ -17,6 +17,7 @@ QUICK = ('unfinished_write_counts_as_done',)
 SLOWER = (
     'acknowledges_before_durable',
     'applies_every_copy',
+    'chunks_are_deleted_while_they_are_sent',
     'client_resends_under_a_new_number',
     'end_of_a_lease_drops_its_job',
     'failed_attempt_blocks_its_line',
