@@ -137,7 +137,9 @@ def raise_file_limit() -> None:
 SMALL_MEMORY = 2 << 30
 """With a lower memory limit, in bytes, `serve` prefers less memory to faster allocations."""
 
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
+M_TRIM_THRESHOLD = -1
+M_MMAP_THRESHOLD = -3
+M_ARENA_MAX = -8
 """Parameters of mallopt(3)."""
 
 
@@ -146,6 +148,9 @@ def limit_fragmentation() -> None:
 
     By default, it moves blocks of up to 32 MiB to the heap once it has freed one. Snapshots and
     large commands then fragment the heap, and the process needs nearly twice the memory.
+
+    All threads also share one heap. A start loads the state and the log in threads, and the event
+    loop could never reuse what is freed in their heaps. Call this before the first thread starts.
     """
     memory = measure_memory_use()
     if sys.platform != 'linux' or memory is None or memory.limit >= SMALL_MEMORY:
@@ -156,6 +161,7 @@ def limit_fragmentation() -> None:
         set_option = CDLL(None).mallopt
         set_option(M_MMAP_THRESHOLD, 1 << 19)
         set_option(M_TRIM_THRESHOLD, 1 << 22)
+        set_option(M_ARENA_MAX, 1)
 
 
 DRAIN_TIMEOUT, MIN_DRAIN_TIMEOUT = 2.0, 1.0

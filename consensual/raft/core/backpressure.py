@@ -20,10 +20,32 @@ HIGH, FULL = 2.0, 2.5
 
 A snapshot must be due below `HIGH`, or a member would wait for entries that it is not sent."""
 
+AFFORDABLE_GROWTH = 3
+"""A multiple of `Settings.log_limit`. With it, a `FULL` log takes under a quarter of the memory."""
+
+SMALL_GROWTH = 1 << 20
+"""Bytes of new entries for which every node has room."""
+
 
 def log_limit(state: State) -> int:
     """Return `LARGE_LOG`, or what replaces it on a node with little memory."""
     return state.settings.log_limit or LARGE_LOG
+
+
+def least_growth(state: State) -> int:
+    """Return the bytes of new entries before which another snapshot is not worth its cost.
+
+    That is half of the last snapshot, so a `FULL` log is larger than the state. A node with little
+    memory has no room for that beside a full quota, and takes snapshots up to twice as often.
+    Example: with 512 MiB and a snapshot of 180 MiB, the log is full at 120 MiB, and not at 225.
+    """
+    if state.snapshot is None:
+        return 0
+    half = len(state.snapshot.data) // 2
+    if not state.settings.log_limit or half <= SMALL_GROWTH:
+        return half
+    affordable = AFFORDABLE_GROWTH * state.settings.log_limit
+    return min(half, max(affordable, half // 2))
 
 
 def own_pressure(state: State) -> Pressure:
@@ -35,8 +57,7 @@ def own_pressure(state: State) -> Pressure:
         return Pressure.LOW
     droppable = min(state.snapshot_index, state.durability.durable_index)
     size = state.log.size(max(droppable, state.log.base_index) + 1, state.commit_index)
-    if state.snapshot is not None:
-        due = max(due, len(state.snapshot.data) // 2)
+    due = max(due, least_growth(state))
     return _pressure_of(size, HIGH * due, FULL * due)
 
 

@@ -9,7 +9,7 @@ from zlib import crc32
 from msgspec.structs import astuple
 
 from consensual.raft.core import departure, replication, terms
-from consensual.raft.core.backpressure import log_limit
+from consensual.raft.core.backpressure import least_growth, log_limit
 from consensual.raft.core.effects import INFO, Snapshot
 from consensual.raft.core.events import RequestId, SnapshotTaken, SnapshotUnreadable
 from consensual.raft.core.log import NoOp
@@ -37,7 +37,7 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
 
     The new entries must also have at least half the size of the last snapshot. So a large state is
     not written again after a few small entries, and snapshots cost at most a few times as much as
-    the log itself.
+    the log itself. See `least_growth` for nodes with little memory.
 
     batched: how many more commands than entries were applied so far; see `Sessions.batched`.
     """
@@ -51,10 +51,9 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
     new = log.count(covered + 1, applied_index)
     size = log.size(covered + 1, applied_index)
     growth = max(new / state.settings.snapshot_every, size / log_limit(state))  # 1: enough
-    last_size = _size(last_snapshot)
-    if half := last_size // 2:
-        growth = min(growth, size / half)
-    if last_size < LARGE_SNAPSHOT or not 0 < growth < LATEST_TURN:
+    if least := least_growth(state):
+        growth = min(growth, size / least)
+    if _size(last_snapshot) < LARGE_SNAPSHOT or not 0 < growth < LATEST_TURN:
         return growth >= 1
     return _has_turn(state, applied_index + batched, new, round(new / growth))
 

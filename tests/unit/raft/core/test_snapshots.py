@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from consensual.raft.core import backpressure, snapshots
 from consensual.raft.core.backpressure import LARGE_LOG
 from consensual.raft.core.events import SnapshotTaken
-from consensual.raft.core.log import ENTRY_OVERHEAD
-from consensual.raft.core.messages import AppendEntries, InstallSnapshot
+from consensual.raft.core.log import ENTRY_OVERHEAD, Command, Entry
+from consensual.raft.core.messages import AppendEntries, InstallSnapshot, Pressure
 from consensual.raft.core.progress import Flow
 from consensual.raft.core.snapshots import is_due
 from tests.support.core_snapshots import (
@@ -62,6 +62,24 @@ def test_snapshot_is_due_later_if_the_state_is_larger_than_the_log():
     # The new entries have half the size of the last snapshot.
     size = core.state.log.size(EVERY + 1, index + 1)
     assert 20 * ENTRY_OVERHEAD <= size < 24 * ENTRY_OVERHEAD
+
+
+@pytest.mark.parametrize(
+    ('log_limit', 'due', 'full'), [(1_000_000, 10, 20), (500_000, 7, 14), (100_000, 5, 10)]
+)
+def test_log_beside_a_large_state_is_shorter_on_a_node_with_little_memory(log_limit, due, full):
+    """Its size is three times the limit, within a quarter and half of the snapshot."""
+    core = snapshot_follower(count=EVERY)
+    core.compact(padding=4_400_000)
+    core.raft.state.settings = replace(SMALL, log_limit=log_limit)
+    core.raft.state.can_compact = True
+    entries = [Entry(1, 0.0, Command(1, 1, 1, 'act', 'x' * 280_000))]
+    pressures = []
+    for index in range(EVERY, EVERY + full):
+        core.ask(append_entries(term=1, prev=(index, 1), entries=entries, commit=index + 1))
+        pressures.append(backpressure.own_pressure(core.state))
+    assert is_due(core.state, EVERY + due)
+    assert pressures.index(Pressure.FULL) + 1 == full
 
 
 def test_no_snapshot_is_due_while_the_core_is_behind_the_state_machine():
