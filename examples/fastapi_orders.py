@@ -12,13 +12,11 @@ from orders import Orders
 from consensual.http import Client
 from consensual.raft.errors import ClusterError
 
-client = Client(os.environ['NODES'].split())
-orders = client.object(Orders)
-
 
 @asynccontextmanager
-async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    async with client:
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    async with Client(os.environ['NODES'].split()) as client:
+        app.state.orders = client.object(Orders)
         yield
 
 
@@ -27,12 +25,12 @@ app = FastAPI(lifespan=lifespan)
 
 @app.post('/add')
 async def add() -> int:
-    return await orders.add()
+    return await app.state.orders.add()
 
 
 @app.get('/count')
 def count() -> int:  # `def` endpoints run in a thread
-    return from_thread.run(orders.count)
+    return from_thread.run(app.state.orders.count)
 
 
 @app.exception_handler(ClusterError)

@@ -34,7 +34,7 @@ UWSGI = Path(sys.executable).with_name('uwsgi')
 
 GUNICORN = '-m gunicorn --workers 2 --bind 127.0.0.1:{port}'
 SERVERS = {
-    'gunicorn, Flask': (f'{GUNICORN} --threads 4 flask_orders:app', 'Worker exiting'),
+    'gunicorn, Flask': (f'{GUNICORN} --threads 4 flask_orders:create_app()', 'Worker exiting'),
     'gunicorn, Django': (f'{GUNICORN} --threads 4 django_orders:wsgi', 'Worker exiting'),
     'gunicorn, Django with ASGI': (
         f'{GUNICORN} --worker-class asgi django_orders:asgi',
@@ -198,9 +198,10 @@ def park(*_):
         os.write(writing, bytes(1 << 24))  # more than the pipe takes, so it never returns
 
 threading.setprofile(park)
-from flask_orders import app, orders
+from flask_orders import create_app
 
-orders.count()
+app = create_app()
+assert app.test_client().get('/count').text == '0'
 is_loaded = True
 os.read(reading, 1)  # until the next timer of the client
 """
@@ -213,7 +214,7 @@ This application has loaded when the thread of its client is in a system call th
 @pytest.mark.skipif(not UWSGI.exists(), reason='uWSGI is not installed')
 @pytest.mark.parametrize(
     ('arguments', 'status'),
-    [('--module parked:app', 500), ('--module flask_orders:app --lazy-apps', 200)],
+    [('--module parked:app', 500), ('--module flask_orders:create_app() --lazy-apps', 200)],
 )
 async def test_uwsgi_needs_lazy_apps_and_the_error_says_so(
     arguments: str, status: int, folder: Path
@@ -277,6 +278,33 @@ async def test_node_inside_a_worker_is_replaced_at_a_reload(folder: Path) -> Non
         await has_logged(service, 'Worker exiting', times=1)
         await wait_until(is_found)
         assert await service.terminate() == 0
+
+
+async def test_each_worker_joins_as_a_replica_and_reads_from_its_memory(folder: Path) -> None:
+    url, node_url = free_urls(2)
+    arguments = SERVERS['uvicorn, FastAPI'][0].replace('fastapi_orders', 'fastapi_replica')
+    service = program(arguments.format(port=url.port), folder, NODES=str(node_url))
+    process = node(node_url, folder, node_url)
+
+    async def has_replicas(count: int) -> bool:
+        async with session.get(node_url / 'status') as answer:
+            return len((await answer.json())['result']['replicas']) == count
+
+    async def is_counted() -> bool:
+        async with session.get(url / 'count') as answer:
+            return await answer.json() == 1
+
+    async with killed_at_the_end(service, process, timeout=TIMEOUT), new_session() as session:
+        await process.start()
+        await service.start()
+        await has_logged(service, 'Application startup complete', times=2)
+        assert await has_replicas(2)
+        assert await Customers(url).order(session) == 200
+        async with frozen([process.pid]):
+            await wait_until(is_counted)
+        assert await Customers(url).order(session) == 200
+        assert await service.terminate() == 0
+        await wait_until(lambda: has_replicas(0))
 
 
 async def test_runserver_answers_after_its_program_was_changed(folder: Path) -> None:
@@ -448,11 +476,13 @@ async def test_notebook_can_run_its_cells_again(folder: Path) -> None:
     assert re.findall(r'>>> (\d+)$', ''.join(console.log), re.MULTILINE) == ['1', '2']
 
 
-async def test_tests_run_in_parallel(folder: Path) -> None:
-    """Each worker of pytest-xdist has a node of its own."""
-    arguments = '-m pytest -p xdist --numprocesses 2 test_orders.py'
+@pytest.mark.parametrize('workers', [0, 2])
+async def test_tests_are_isolated_in_one_process_and_in_parallel(
+    workers: int, folder: Path
+) -> None:
+    arguments = f'-m pytest -p xdist --numprocesses {workers} test_orders.py'
     tests = program(arguments, folder)
     async with killed_at_the_end(tests, timeout=TIMEOUT):
         await tests.start()
         assert await tests.ended() == 0
-    assert '2 passed' in tests.log[-1]
+    assert '4 passed' in tests.log[-1]
