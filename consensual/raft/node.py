@@ -59,7 +59,8 @@ from consensual.raft.handlers import (
     list_methods,
 )
 from consensual.raft.interfaces import Lease, Observer, Processor, Sender, StateMachine, Storage
-from consensual.raft.overview import Check, Gauge, Metric, Overview, Problem, Table
+from consensual.raft.offered_names import suggest
+from consensual.raft.overview import Check, Gauge, Metric, Overview, Problem, Table, is_counter
 from consensual.raft.parameters import CheckedText
 from consensual.raft.schedule.state import Schedule
 from consensual.raft.validation import (
@@ -359,10 +360,22 @@ class Node:
             waiters=len(self._conditions),
         )
 
-    def measure_parts(self) -> list[Metric | Table | Problem]:
-        """Return what the parts of an object publish by `@metrics`; nothing on a stopped node."""
+    def measure_parts(self, *, stale_counters: bool = True) -> list[Metric | Table | Problem]:
+        """Return what the parts of an object publish by `@metrics`; nothing on a stopped node.
+
+        stale_counters: False to leave out counters until the node has caught up after its start.
+            Until then they can be lower than before the restart, which looks like a reset.
+        """
         now = self._find_cluster_time()
-        return [] if now is None else self._applier.machine.hooks.measure(now)
+        if now is None:
+            return []
+        findings = self._applier.machine.hooks.measure(now)
+        run = self._lifecycle.run
+        # `Cluster` and `serve` make a linearizable read by themselves after each start.
+        has_caught_up = run is not None and run.read_requests.has_caught_up
+        if stale_counters or has_caught_up:
+            return findings
+        return [finding for finding in findings if not is_counter(finding)]
 
     def _find_cluster_time(self) -> float | None:
         state, loop = self._lifecycle.state, self._lifecycle.loop
@@ -628,7 +641,7 @@ class Node:
         queries = self.queries
         if not isinstance(name, str) or name not in queries:
             raise UnknownQuery(
-                f'unknown query {name!r} on {self._address.id}; available: {sorted(queries)}'
+                f'unknown query {name!r} on {self._address.id}; {suggest(name, queries)}'
             )
         if consistency == 'linearizable':
             resets = await self._client_sessions.begin_read(timeout)

@@ -83,6 +83,11 @@ class Table(Struct, frozen=True):
     part: str = ''
 
 
+def is_counter(finding: Metric | Table | Problem) -> bool:
+    """Return whether a part has published a figure that only grows."""
+    return isinstance(finding, Metric) and finding.name.endswith('_total')
+
+
 class PartOverview(Struct, frozen=True):
     """A part of a replicated object.
 

@@ -178,7 +178,7 @@ class Dashboard:
         state = self._view.read()
         state['has_keys'] = self._has_keys()
         state['application'] = self._node.overview().rows()
-        published = self._node.measure_parts()
+        published = self._node.measure_parts(stale_counters=False)
         state['metrics'] = [each for each in published if isinstance(each, Metric)]
         state['tables'] = [each for each in published if isinstance(each, Table) and each.rows]
         state['needs_token'] = self._access.needs_token

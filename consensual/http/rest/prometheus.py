@@ -215,7 +215,7 @@ def _check_metrics(findings: list[Problem | Gauge]) -> Iterator[Metric]:
 
 def _part_metrics(node: Node) -> Iterator[Metric]:
     families: dict[str, Metric] = {}
-    for each in node.measure_parts():
+    for each in node.measure_parts(stale_counters=False):
         if isinstance(each, overview.Metric):
             name = f'consensual_part_{each.name}'
             if name not in families:

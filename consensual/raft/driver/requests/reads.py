@@ -47,10 +47,13 @@ class ReadRequests(LeaderRequests[_Read]):
 
     `_applying` has the batches in the order of the leader's replies. Their indexes ascend, because
     a commit index never decreases, except after this node was reset and joined another cluster.
+
+    has_caught_up: a read has succeeded, so the state has all commands from before this run.
     """
 
     def __init__(self, runtime: RaftRuntime) -> None:
         super().__init__(runtime)
+        self.has_caught_up = False
         self._applier = runtime.applier
         self._new_reads: _Batch = {}
         self._requested_reads: _Batch = {}
@@ -67,6 +70,7 @@ class ReadRequests(LeaderRequests[_Read]):
         self._new_reads[read] = None
         await self._wait_for(read)
         resets: int = read.future.result()
+        self.has_caught_up = True
         return resets
 
     async def until_applied(self, index: int, timeout: float = inf) -> None:

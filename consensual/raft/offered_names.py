@@ -1,0 +1,28 @@
+"""The names of commands and queries that people are offered, as after a typing error."""
+
+from collections.abc import Iterable
+from difflib import get_close_matches
+
+NAMES_SHOWN = 12
+"""Maximum number of names in an error."""
+
+COMPARED_LENGTH = 100
+"""Characters of an unknown name that are compared. A caller can send a long one."""
+
+
+def is_internal(name: str) -> bool:
+    """Return whether only the library sends the command or query of this name."""
+    return name.startswith('@') or name.rpartition('.')[2].startswith('consensual_')
+
+
+def suggest(unknown: object, known: Iterable[str]) -> str:
+    """Return the end of the error for an unknown name: near names, or else the available ones."""
+    names = sorted({name for name in known if not is_internal(name)})
+    wanted = str(unknown)[:COMPARED_LENGTH]
+    in_parts = [name for name in names if name.endswith(f'.{wanted}')]
+    near = in_parts[:NAMES_SHOWN] or get_close_matches(wanted, names, cutoff=0.7)
+    if near:
+        return f'did you mean {" or ".join(map(repr, near))}?'
+    if len(names) > NAMES_SHOWN:
+        return f'available: {names[:NAMES_SHOWN]} and more, which `consensual describe` lists'
+    return f'available: {names}'
