@@ -6,6 +6,7 @@ See `cluster_status` for how it is fetched, and for what --wait waits for.
 import argparse
 import asyncio
 import json
+import re
 import sys
 from typing import Any
 
@@ -35,6 +36,7 @@ from consensual.cli.rest_client import (
     add_options,
 )
 from consensual.cli.terminal import printable
+from consensual.raft import RELEASE
 from consensual.raft.validation import id_of
 
 HEAD = ('node', 'role', 'term', 'leader', 'last', 'commit', 'applied', 'snapshot', '')
@@ -152,14 +154,23 @@ def _summary(cluster: Status) -> str:
         return 'no cluster'
     change = '' if cluster['stable'] else ', membership change in progress'
     leader = 'no leader' if cluster['leader'] is None else f'led by {_name(cluster["leader"])}'
-    # `consensual 1` is protocol version 1, the oldest. Show that it is still active (`in_use`):
-    # after all nodes were upgraded, the operator has to run `consensual upgrade`.
-    is_old = any(each.get('in_use') == 'consensual 1' for each in cluster['members'])
-    protocol = ', consensual 1 in use' if is_old else ''
+    protocol = _protocol_note(cluster)
     differ = ', states differ: run `consensual verify`' * any(
         each.get('differing') for each in cluster['members']
     )
     return printable(f'cluster {cluster["cluster_id"]}, {leader}{change}{protocol}{differ}')
+
+
+def _protocol_note(cluster: Status) -> str:
+    """Return a note with the active protocol version, if this release has a newer one."""
+    versions = []
+    for member in cluster['members']:
+        found = re.match('consensual ([0-9]+)', member.get('in_use', ''))
+        # A node that is still joining knows neither the voters nor the version.
+        if found and member['voters'] and member['cluster_id'] == cluster['cluster_id']:
+            versions.append(int(found[1]))
+    active = max(versions, default=RELEASE)  # a member that lags has missed the activation
+    return f', protocol version {active} is still active' if active < RELEASE else ''
 
 
 def _row(status: Status, cluster: Status) -> tuple[str, ...]:
