@@ -162,6 +162,9 @@ class BlockingObject:
     def __repr__(self) -> str:
         return repr(self._consensual_inner[0])
 
+    def __dir__(self) -> list[str]:
+        return dir(self._consensual_inner[0])
+
     def __getattr__(self, name: str) -> Any:
         proxy, thread = self._consensual_inner
         found = getattr(proxy, name)

@@ -9,6 +9,7 @@ from typing import Any
 
 from consensual._handles.methods import Caller, Target
 from consensual._parts import AT_CALLER, class_of, find_method, find_parts, is_part
+from consensual.raft.offered_names import is_internal
 
 CLEANS_UP = '_consensual_cleans_up'
 """The name of the attribute in which a function keeps that argument of `at_caller`."""
@@ -37,6 +38,12 @@ class RemoteObject:
         name = class_of(self._consensual_type).__name__
         return f'RemoteObject({self._consensual_place[1]}{name})'
 
+    def __dir__(self) -> list[str]:
+        """Return the parts and the methods, for completion at a prompt."""
+        type_ = self._consensual_type
+        methods = [name for name in dir(class_of(type_)) if _is_for_callers(type_, name)]
+        return [*dir(type(self)), *find_parts(type_), *methods]
+
     def __getattr__(self, name: str) -> Any:
         type_, (caller, prefix) = self._consensual_type, self._consensual_place
         function = getattr_static(class_of(type_), name, None)
@@ -64,6 +71,15 @@ def caller_of(proxy: RemoteObject) -> Caller:
     """Return what carries out the calls of a proxy."""
     caller: Caller = vars(proxy)['_consensual_place'][0]
     return caller
+
+
+def _is_for_callers(type_: Any, name: str) -> bool:
+    if is_internal(name):
+        return False
+    method = find_method(type_, name)
+    if method is not None:
+        return not method.at_lease_end
+    return hasattr(getattr_static(class_of(type_), name, None), AT_CALLER)
 
 
 def _unavailable(type_: Any, name: str) -> AttributeError:

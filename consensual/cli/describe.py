@@ -12,6 +12,7 @@ from yarl import URL
 from consensual.cli.cluster_status import Status
 from consensual.cli.rest_client import DONE, RequestError, RestClient, add_options
 from consensual.cli.terminal import printable
+from consensual.raft.offered_names import is_internal
 from consensual.raft.overview import Overview
 
 PATH = '/status/application'
@@ -29,12 +30,17 @@ def add_to(commands: Any) -> None:
 
 
 async def show(client: RestClient, options: argparse.Namespace) -> int:
-    """Print each command and query, with its signature if that is known."""
+    """Print each command and query, with its signature if that is known.
+
+    Only the JSON has those that the library sends by itself.
+    """
     methods = convert(await client.ask('GET', PATH, timeout=options.timeout), Overview).methods
     if options.json:
         print(json.dumps(to_builtins(methods)))
         return DONE
     for method in methods:
+        if is_internal(method.name):
+            continue
         print(printable(f'{method.kind} {method.name}{method.signature}'))
         if method.summary:
             print(printable(f'    {method.summary}'))

@@ -15,7 +15,6 @@ from consensual._host.logs import describe_error, escape
 from consensual._host.signals import is_from_signal_handler
 from consensual.raft import parameters
 from consensual.raft.built_in import ADDED_COMMANDS, AT_LEASE_END, URGENT_COMMANDS, HandlerFacts
-from consensual.raft.built_in import PREFIX as BUILT_IN
 from consensual.raft.calls.waiting import CONDITIONAL, apply_if
 from consensual.raft.core.log import Entry
 from consensual.raft.core.versions import Program, protocol_version_in
@@ -35,6 +34,7 @@ from consensual.raft.interfaces import (
     is_being_cancelled,
 )
 from consensual.raft.interfaces import current_handler as current_handler  # noqa: PLC0414 - export
+from consensual.raft.offered_names import suggest
 from consensual.raft.overview import MethodOverview
 from consensual.raft.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.schema.compatibility import describe_names
@@ -286,6 +286,16 @@ def _is_users(function: Processor) -> bool:
     return not function.__module__.startswith('consensual.machines.')
 
 
+def offered_commands(processors: Mapping[str, Processor]) -> list[str]:
+    """Return the names of the commands, without conditional forms and those for a lease's end."""
+    conditional_forms = {name + CONDITIONAL for name in processors}
+    return [
+        name
+        for name, each in processors.items()
+        if name not in conditional_forms and not handler_of(each).at_lease_end
+    ]
+
+
 def list_methods(
     processors: Mapping[str, Processor], queries: Collection[str]
 ) -> list[MethodOverview]:
@@ -343,8 +353,8 @@ def admit(
     """
     processor = processors.get(action) if isinstance(action, str) else None
     if processor is None:
-        names = sorted(name for name in processors if not name.startswith(BUILT_IN))
-        raise UnknownAction(f'unknown action {action!r} on {node_id}; available: {names}')
+        advice = suggest(action, offered_commands(processors))
+        raise UnknownAction(f'unknown action {action!r} on {node_id}; {advice}')
     if processor.check is not None:
         processor.check()
     text = encode(action, value, processor.size_limit)

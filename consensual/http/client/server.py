@@ -76,6 +76,7 @@ from consensual.raft.errors import (
     UnknownQuery,
 )
 from consensual.raft.handlers import Outcome
+from consensual.raft.offered_names import suggest
 from consensual.raft.parameters import decode
 
 Served = TypeVar('Served')
@@ -413,7 +414,7 @@ class _Client:
             if request.is_linearizable and request.name not in self._node.queries:
                 raise UnknownQuery(
                     f'unknown query {request.name!r} on {self._node.url}; '
-                    f'available: {sorted(self._node.queries)}'
+                    f'{suggest(request.name, self._node.queries)}'
                 )
             if request.is_linearizable:
                 linearizable.append(request)

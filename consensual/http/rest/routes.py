@@ -51,7 +51,8 @@ from consensual.raft.errors import (
     OutcomeUnknown,
     UnknownAction,
 )
-from consensual.raft.handlers import declared_in
+from consensual.raft.handlers import declared_in, offered_commands
+from consensual.raft.offered_names import suggest
 from consensual.raft.validation import VERIFICATION_TIMEOUT
 
 if TYPE_CHECKING:
@@ -394,10 +395,8 @@ class Rest:
         timeout = timeout_of(request, CALL_TIMEOUT)
         is_command = name in self._node.processors
         if not is_command and name not in self._node.queries:
-            raise UnknownAction(
-                f'unknown action or query {name!r}; this node has the actions '
-                f'{sorted(self._node.processors)} and the queries {sorted(self._node.queries)}'
-            )
+            names = [*offered_commands(self._node.processors), *self._node.queries]
+            raise UnknownAction(f'unknown action or query {name!r}; {suggest(name, names)}')
         # With less than half of its time, a command would often end with an unknown outcome.
         with RequestMemory(self._limits.budgets, timeout / 2) as memory:
             body = await read_json(request, memory)

@@ -7,10 +7,12 @@ import re
 import pytest
 
 from consensual import Cluster
+from consensual.raft import RELEASE
 from consensual.testing.free_ports import free_url
 from tests.support.waiting import until
 from tests.unit.cli.served_cluster import Output, cluster_served, consensual
 from tests.unit.collections.test_parts import Mail, Shared, take_one
+from tests.unit.objects.clusters import use_protocol
 
 pytestmark = pytest.mark.asyncio
 
@@ -49,7 +51,7 @@ async def test_describe_lists_the_methods_of_an_object_with_signatures(capsys: O
         '    Add a job, and return its id.'
     ) in text
     assert 'query sent.get() -> int\n' in text
-    assert ('take_back' in text, '@' in text) == (False, False)
+    assert ('take_back' in text, '@' in text, 'consensual_' in text) == (False, False, False)
 
 
 async def test_describe_lists_the_names_of_a_state_machine(capsys: Output) -> None:
@@ -58,3 +60,22 @@ async def test_describe_lists_the_names_of_a_state_machine(capsys: Output) -> No
     listed = {(each['kind'], each['name']) for each in json.loads(capsys.readouterr().out)}
     assert {('command', 'put'), ('query', 'get')} <= listed
     assert ('command', '@quota') not in listed
+
+
+async def test_describe_keeps_internal_names_for_scripts(capsys: Output) -> None:
+    url = free_url()
+    async with Cluster(url, peers=[url], state=Shared(), data=None):
+        assert await consensual('describe', '--json', '--node', url) == 0
+    assert 'mails.consensual_claim' in [it['name'] for it in json.loads(capsys.readouterr().out)]
+
+
+@pytest.mark.parametrize('version', [3, RELEASE - 1, RELEASE])
+async def test_status_shows_the_active_protocol_version_unless_it_is_the_newest(
+    version: int, capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_protocol(monkeypatch, version)
+    url = free_url()
+    async with Cluster(url, peers=[url], data=None, changes=['rounding']):
+        assert await consensual('status', '--node', url) == 0
+    shown = re.findall(r'protocol version (\d+)', capsys.readouterr().out)
+    assert shown == ([] if version == RELEASE else [str(version)])

@@ -30,6 +30,7 @@ from consensual.raft.errors import (
     UnknownQuery,
 )
 from consensual.raft.handlers import admit, forbid_in_handler, text_for_log
+from consensual.raft.offered_names import suggest
 from consensual.raft.parameters import CheckedText
 from consensual.raft.validation import check_timeout
 
@@ -258,7 +259,7 @@ class ClientSessions:
         queries = getattr(self._applier.machine.state_machine, 'queries', {})
         if name not in queries:
             raise UnknownQuery(
-                f'unknown query {name!r} on {self._node_id}; available: {sorted(queries)}'
+                f'unknown query {name!r} on {self._node_id}; {suggest(name, queries)}'
             )
         function, value = queries[name], parameters.decode(parameters.check(name, text))
 
