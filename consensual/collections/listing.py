@@ -3,9 +3,9 @@
 No index is stored for this, because every job would pay for it. A page scans the ids once instead.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
-from heapq import heapify, heappop
-from itertools import chain
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
 from consensual import estimate_size
@@ -73,34 +73,52 @@ def find_page(queue: 'Queue[T]', state: State | None, after: int, limit: int) ->
     """Return the first jobs with an id above `after`; see `Queue.list_jobs`."""
     if limit < 1:
         raise ValueError(f'invalid limit {limit}: pass at least 1')
-    taken = set(chain.from_iterable(queue.taken.values()))
-    numbers = _find_ids(queue, state, after, taken)
-    heapify(numbers)  # linear in any order, unlike `sorted` and `nsmallest`
+    limit = min(limit, MAX_JOBS)
+    numbers = _find_lowest(_ids_of(queue, state), after, limit + 1)
+    if not numbers:
+        return JobPage([], None)
+    first = numbers[:limit]
+    taken = set(first) if state == 'taken' else set()
+    if state is None:
+        taken = set(first).intersection(_ids_of(queue, 'taken'))
     jobs: list[ListedJob[T]] = []
     size = 0
-    while numbers and len(jobs) < min(limit, MAX_JOBS) and size < PAGE_SIZE:
-        number = heappop(numbers)
-        job = queue.jobs.get(number) or queue.failed[number]
+    for number in first:
+        job = queue.jobs.get(number) or queue.failed.get(number)
+        if job is None:  # the application has removed it from `Queue.jobs`
+            continue
         listed = _describe(queue, number, job, taken)
         jobs.append(listed)
         size += _measure_item(queue, job) + len(ascii((listed.key, listed.error)))
-    return JobPage(jobs, jobs[-1].id if numbers else None)
+        if size >= PAGE_SIZE:
+            break
+    return JobPage(jobs, None if number == numbers[-1] else number)
 
 
-def _find_ids(queue: 'Queue[T]', state: State | None, after: int, taken: set[int]) -> list[int]:
-    jobs = queue.jobs
-    delayed = queue.delayed
+def _find_lowest(ids: Iterable[int], after: int, count: int) -> list[int]:
+    """Return the lowest ids above `after`, sorted. `nsmallest` is slow if they descend."""
+    rest = iter(ids)
+    lowest: list[int] = []
+    while batch := [*islice(rest, 4 * MAX_JOBS)]:
+        highest = lowest[-1] if len(lowest) == count else max(batch)
+        lowest += [number for number in batch if after < number <= highest]
+        lowest.sort()
+        del lowest[count:]
+    return lowest
+
+
+def _ids_of(queue: 'Queue[T]', state: State | None) -> Iterable[int]:
     match state:
-        case 'ready':
-            return [it for it in jobs if it > after and it not in delayed and it not in taken]
+        case 'ready':  # not from the heap: a subclass may keep them elsewhere
+            return set(queue.jobs).difference(queue.delayed, _ids_of(queue, 'taken'))
         case 'delayed':
-            return [it for it in jobs if it > after and it in delayed]
+            return queue.delayed
         case 'taken':
-            return [it for it in jobs if it > after and it in taken]
+            return chain.from_iterable(queue.taken.values())
         case 'failed':
-            return [it for it in queue.failed if it > after]
+            return queue.failed
         case None:
-            return [it for it in chain(jobs, queue.failed) if it > after]
+            return chain(queue.jobs, queue.failed)
 
 
 def _describe(queue: 'Queue[T]', number: int, job: Job[T], taken: set[int]) -> ListedJob[T]:

@@ -1,11 +1,13 @@
 """`Queue.list_jobs` returns each job once, in pages of a bounded size."""
 
 from contextlib import suppress
+from random import Random
 
 import pytest
 
 from consensual import command, direct
 from consensual.collections import FailJob, JobPage, Queue, Retry
+from consensual.collections.jobs import Job
 from consensual.collections.listing import MAX_JOBS, PAGE_SIZE
 from tests.unit.collections.test_worker import one_node
 from tests.unit.objects.clusters import use_protocol
@@ -80,3 +82,11 @@ def test_no_limit_makes_a_page_longer_than_the_maximum():
     for item in range(MAX_JOBS + 1):
         direct(queue.put)(item)
     assert direct(queue.list_jobs)(limit=10**9).next_after == MAX_JOBS
+
+
+@pytest.mark.parametrize('after', [0, 2500, 4990])
+def test_page_has_the_lowest_ids_in_whatever_order_the_jobs_have_failed(after):
+    numbers = Random(1).sample(range(1, 5001), 5000)
+    queue = Queue[int](failed={number: Job(0, 0) for number in numbers})
+    page = direct(queue.list_jobs)('failed', after)
+    assert [job.id for job in page.jobs] == sorted(numbers)[after : after + 100]
