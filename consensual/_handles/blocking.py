@@ -5,6 +5,7 @@ loop sends it messages through a `SimpleQueue`, which is written in C. The locks
 `Future` and `Condition` can stay locked for ever after an interruption, and block the event loop.
 """
 
+import logging
 import time
 from asyncio import CancelledError, Event, Task, current_task, timeout
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
@@ -28,7 +29,8 @@ from consensual._handles.proxy import CLEANS_UP, RemoteObject
 from consensual._host.portal import LoopThread
 from consensual._host.signals import is_from_signal_handler
 from consensual.raft.calls.bulk import AnyCommand, BlockingBulkCall, R
-from consensual.raft.errors import ConsensualError, InvalidParameters
+from consensual.raft.calls.holding import Holding, adopt, find_noticed_loss, holdings_of
+from consensual.raft.errors import ConsensualError, InvalidParameters, LeaseLost, LockLost
 from consensual.raft.interfaces import Lease
 
 P = ParamSpec('P')
@@ -38,6 +40,8 @@ OpenLock = Callable[[], AbstractAsyncContextManager[Result]]
 
 CHECK_INTERVAL = 10.0
 """The `ttl` of a `BlockingBlock` whose own is unknown."""
+
+logger = logging.getLogger('consensual')
 
 
 class BlockingHandle:
@@ -79,8 +83,8 @@ class BlockingHandle:
     def lease(self, *, ttl: float = 10.0) -> AbstractContextManager[Lease]:
         """Hold a lease while the body runs: `with cluster.lease() as lease:`.
 
-        The body is not interrupted if the lease is lost. `LeaseLost` is raised at its end, and by
-        commands that check the lease.
+        The body is not interrupted if the lease is lost. `LeaseLost` is raised at its end, by
+        `check_held`, and by commands that check the lease.
 
         ttl: see `Cluster.lease`, also for the errors.
         """
@@ -97,8 +101,8 @@ class BlockingHandle:
 
         Threads may keep and share the result, like a `threading.Lock`. It is not reentrant.
 
-        The body is not interrupted if the lock is lost. `LockLost` is raised at its end, so the
-        protected resource must check the token.
+        The body is not interrupted if the lock is lost. `LockLost` is raised at its end, and by
+        `check_held`. The protected resource must check the token.
 
         name, ttl, timeout: see `Cluster.lock`, also for the token and the errors.
         """
@@ -117,7 +121,8 @@ class BlockingHandle:
         """Run a job in one process at a time: `cluster.run_exclusively('mails', send_mails)`.
 
         job: an ordinary function, which is called in this thread. It is not interrupted if the lock
-            is lost, so the protected resource must check the token.
+            is lost, so a long job should call `check_held`. After its `LockLost`, this call waits
+            for the lock again. The protected resource must check the token.
         name, every, ttl: see `Cluster.run_exclusively`, also for the result and the errors.
         grace: has no effect here, because the cleanup of a thread is never cut off.
 
@@ -138,6 +143,8 @@ class BlockingHandle:
                     plan.end_run(_call_job(name, job, token))
             if plan.results:
                 return plan.results[0]
+            if (outer_loss := find_noticed_loss()) is not None:  # it would end each further run
+                raise outer_loss
             time.sleep(plan.pause)
 
 
@@ -145,7 +152,8 @@ def _call_job(name: str, job: Callable[[int], Result], token: int) -> Result:
     try:
         return job(token)
     except Exception as error:
-        if is_from_signal_handler(error):
+        is_loss = isinstance(error, LockLost | LeaseLost) and find_noticed_loss() is not None
+        if is_loss or is_from_signal_handler(error):
             raise
         raise JobFailed(name, error) from error
 
@@ -254,8 +262,10 @@ class BlockingBlock(ContextDecorator, AbstractContextManager[Result]):
             self._thread.submit(statement.run())
             value: Result = self._receive(statement)
             self._inside[statement] = get_ident()
+            adopt(statement.holdings)
         except BaseException:
             statement.is_left = True
+            statement.end_checks()
             self._inside.pop(statement, None)
             with suppress(ConsensualError, RuntimeError):
                 self._thread.submit(statement.end())
@@ -279,6 +289,7 @@ class BlockingBlock(ContextDecorator, AbstractContextManager[Result]):
         statement.has_succeeded = error_type is None
         statement.is_left = True
         self._inside.pop(statement, None)
+        statement.end_checks()
         try:
             self._thread.submit(statement.end())
             if error_type is not GeneratorExit:  # else the process may be ending: do not wait
@@ -325,12 +336,14 @@ class _Statement:
     is_left: the thread has left the statement.
     has_succeeded: the thread has left its body without an exception.
     failure: what ends the `async with` statement otherwise.
+    holdings: what that statement holds, for `check_held`.
     """
 
     def __init__(self, lock: object, open_lock: OpenLock[object], ttl: float) -> None:
         self.messages: SimpleQueue[Any] = SimpleQueue()
         self.is_left = self.has_succeeded = False
         self.failure: Exception = _BodyFailed()
+        self.holdings: tuple[Holding, ...] = ()
         self._lock = ref(lock)
         self._open_lock, self._ttl = open_lock, ttl
         self._is_over = Event()
@@ -342,6 +355,7 @@ class _Statement:
         try:
             async with self._open_lock() as token:
                 self._acquiring = None
+                self.holdings = holdings_of(current_task())
                 self.messages.put(token)
                 while self._is_needed() and not self._is_over.is_set():
                     with suppress(TimeoutError):
@@ -350,7 +364,10 @@ class _Statement:
                 if not self.has_succeeded:
                     raise self.failure  # noqa: TRY301 - for `async with`
         except BaseException as error:  # noqa: BLE001 - the thread raises it
+            is_in_body = self._acquiring is None and not self.is_left
             self.messages.put(0 if error is self.failure else error)
+            if is_in_body and isinstance(error, LockLost | LeaseLost):
+                logger.warning('%s. A thread runs on until it calls check_held()', error)
         else:
             self.messages.put(0)
 
@@ -359,6 +376,11 @@ class _Statement:
         self._is_over.set()
         if self._acquiring is not None:
             self._acquiring.cancel()
+
+    def end_checks(self) -> None:
+        """Make `check_held` ignore this statement, in whichever thread has entered it."""
+        for holding in self.holdings:
+            holding.is_left = True
 
     def _is_needed(self) -> bool:
         return not self.is_left and self._lock() is not None

@@ -1,0 +1,184 @@
+"""A thread learns by `check_held` that its lock, lease or job is lost, and the log says so."""
+
+import asyncio
+import threading
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from math import inf, nan
+
+import pytest
+
+from consensual import (
+    BlockingCluster,
+    InvalidParameters,
+    LeaseLost,
+    LockLost,
+    at_caller,
+    check_held,
+)
+from consensual._handles import jobs
+from consensual.collections import Group, Queue, Semaphore
+from tests.support.waiting import until
+from tests.unit.collections.test_worker import one_node
+from tests.unit.objects.clusters import LIMIT, start_thread
+
+TTL = 1000
+
+
+@dataclass
+class Office:
+    jobs: Queue[int] = field(default_factory=Queue[int])
+    group: Group[int] = field(default_factory=Group[int])
+    desks: Semaphore = field(default_factory=lambda: Semaphore(1))
+
+    @at_caller
+    async def find_loop(self):
+        return asyncio.get_running_loop()
+
+
+BLOCKS = {
+    'lock': lambda cluster: cluster.lock('x', ttl=TTL),
+    'lease': lambda cluster: cluster.lease(ttl=TTL),
+    'permit': lambda cluster: cluster.object().desks.acquire(ttl=TTL),
+    'member': lambda cluster: cluster.object().group.join('a', 1, ttl=TTL),
+    'job': lambda cluster: cluster.object().jobs.take(ttl=TTL),
+}
+
+
+@pytest.fixture
+def cluster():
+    with BlockingCluster('memory://x', peers=['memory://x'], state=Office(), data=None) as cluster:
+        cluster.object().jobs.put(1)
+        yield cluster
+
+
+@contextmanager
+def paused(cluster):
+    """Let a whole `TTL` pass, as a paused process does. The event loop notices it at the end."""
+    loop = cluster.object().find_loop()
+    clock = loop.time
+    gate = threading.Barrier(2, timeout=LIMIT)
+    loop.call_soon_threadsafe(lambda: (gate.wait(), gate.wait()))
+    gate.wait()
+    loop.time = lambda: clock() + TTL
+    try:
+        yield
+    finally:
+        gate.wait()
+
+
+def pause(cluster):
+    with paused(cluster):
+        pass
+
+
+@pytest.mark.parametrize('kind', BLOCKS)
+def test_loss_ends_the_wait_and_is_logged_while_the_body_runs(cluster, kind, caplog):
+    loss = LockLost if kind == 'lock' else LeaseLost
+    with pytest.raises(loss), BLOCKS[kind](cluster):  # noqa: PT012 - its end raises, too
+        check_held(0.001)
+        start_thread(lambda: pause(cluster))
+        with pytest.raises(loss, match='not renewed'):
+            check_held(inf)
+        asyncio.run(until(lambda: 'A thread runs on' in caplog.text))
+    with pytest.raises(RuntimeError, match='nothing to check'):
+        check_held()
+
+
+def test_thread_learns_of_an_outer_loss_before_the_event_loop_does(cluster):
+    with suppress(LockLost), cluster.lock('x', ttl=TTL), cluster.lease(ttl=10 * TTL):
+        check_held()
+        with paused(cluster), pytest.raises(LockLost, match="the lock 'x'"):
+            check_held()
+
+
+def test_inner_block_that_was_lost_and_left_does_not_count(cluster):
+    with cluster.lease(ttl=10 * TTL):
+        with pytest.raises(LockLost), cluster.lock('x', ttl=TTL):
+            pause(cluster)
+        check_held()
+
+
+def test_lock_that_another_thread_has_released_does_not_count(cluster):
+    with cluster.lease(ttl=TTL):
+        lock = cluster.lock('x', ttl=TTL)
+        lock.__enter__()
+        start_thread(lambda: lock.__exit__(None, None, None)).result(LIMIT)
+        check_held()
+
+
+def test_exclusive_job_starts_again_after_a_loss_which_is_no_failure(cluster, caplog, monkeypatch):
+    monkeypatch.setattr(jobs, 'FIRST_PAUSE', 0.0)
+    tokens = []
+
+    def lead(token):
+        tokens.append(token)
+        if len(tokens) == 1:
+            pause(cluster)
+        check_held()
+        return token
+
+    assert cluster.run_exclusively('x', lead, ttl=TTL) > tokens[0]
+    assert 'ERROR' not in {each.levelname for each in caplog.records}
+
+
+@pytest.mark.parametrize(('kind', 'loss'), [('lock', LockLost), ('member', LeaseLost)])
+def test_loss_of_an_outer_block_ends_run_exclusively(cluster, kind, loss):
+    def lead(_):
+        pause(cluster)
+        check_held()
+
+    with suppress(loss), BLOCKS[kind](cluster), pytest.raises(loss):
+        cluster.run_exclusively('inner', lead, ttl=10 * TTL)
+
+
+def test_plain_handler_learns_that_its_job_is_lost(cluster, caplog):
+    stop = threading.Event()
+    steps = []
+
+    def handle(_):
+        try:
+            check_held(0.001)
+            steps.append('held')
+            pause(cluster)
+            asyncio.run(until(lambda: 'until it calls check_held()' in caplog.text))
+            check_held()
+        except LeaseLost:
+            steps.append('lost')
+        finally:
+            stop.set()
+
+    cluster.object().jobs.work(handle, ttl=TTL, stop=stop)
+    assert steps == ['held', 'lost']
+
+
+@pytest.mark.asyncio
+async def test_worker_outlasts_the_block_in_which_it_was_started():
+    async with one_node(Queue[int](max_attempts=1)) as cluster:
+        queue = cluster.state
+        stop = asyncio.Event()
+        async with cluster.lock('x', ttl=TTL):
+            worker = asyncio.create_task(queue.work(check_held, ttl=TTL, stop=stop))
+            first = await queue.wait(await queue.put(0, keep=TTL))
+        second = await queue.wait(await queue.put(0, keep=TTL))
+        stop.set()
+        await worker
+    assert (first.state, second.state) == ('done', 'done')
+
+
+@pytest.mark.asyncio
+async def test_async_block_serves_its_thread_and_never_blocks_its_event_loop():
+    async with one_node(Queue[int]()) as cluster:
+        async with cluster.lock('x', ttl=TTL):
+            thread = asyncio.create_task(asyncio.to_thread(check_held, LIMIT))
+            await asyncio.to_thread(check_held)
+            with pytest.raises(RuntimeError, match='would block'):
+                check_held(1)
+        with pytest.raises(LockLost, match='has ended'):
+            await thread
+
+
+@pytest.mark.parametrize('seconds', [-1, nan, None, '1'])
+def test_invalid_seconds_are_refused(seconds):
+    with pytest.raises(InvalidParameters):
+        check_held(seconds)
