@@ -15,6 +15,7 @@ from consensual.cli import (
     bench,
     demo,
     describe,
+    jobs,
     kv,
     replay,
     serve,
@@ -53,6 +54,7 @@ def main(arguments: Sequence[str]) -> int:
     status.add_to(commands)
     admin.add_to(commands)
     describe.add_to(commands)
+    jobs.add_to(commands)
     state.add_to(commands)
     backup.add_to(commands)
     kv.add_to(commands)

@@ -356,6 +356,7 @@ class Node:
             leases=schedule.lease_count,
             timers=schedule.timer_count,
             next_timer=due,
+            time=now,
             watches=self._client_sessions.watch_count,
             waiters=len(self._conditions),
         )

@@ -130,6 +130,7 @@ class Overview(Struct, frozen=True):
     watches: the calls on this node that wait for a change, also those of its clients. All callers
         in one process that wait for the same condition count as one.
     waiters: the callers in the process of this node that wait for a condition.
+    time: the cluster's clock, as in `Context.time`; None on a stopped node.
     """
 
     parts: list[PartOverview] = field(default_factory=list)
@@ -141,6 +142,7 @@ class Overview(Struct, frozen=True):
     next_timer: float | None = None
     watches: int = 0
     waiters: int = 0
+    time: float | None = None
 
     def rows(self) -> list[tuple[str, str]]:
         """Return what there is, apart from the methods: a name and a description for each line."""

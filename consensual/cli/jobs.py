@@ -1,0 +1,454 @@
+"""`jobs`: list the queues and their jobs, and retry, drop or cancel jobs.
+
+Items stay JSON here, so the classes of the application are not needed.
+"""
+
+import argparse
+import asyncio
+import json
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import nullcontext
+from typing import Any
+
+from msgspec import convert
+
+from consensual.cli.admin import confirm, print_json, run_command_or_query
+from consensual.cli.describe import PATH
+from consensual.cli.rest_client import (
+    DONE,
+    FAILED,
+    MISUSED,
+    UNAVAILABLE,
+    UNKNOWN,
+    RequestError,
+    RestClient,
+    add_options,
+)
+from consensual.cli.terminal import printable, progress
+from consensual.cli.text_input import number_argument
+from consensual.raft.overview import Overview
+
+STATES = ('failed', 'taken', 'delayed', 'ready')
+"""In the order of a listing: a backlog must not hide the failures."""
+
+ROOT = '.'
+"""The name of a queue that is the replicated object itself."""
+
+ROWS = 20
+"""The number of jobs of each state that a table shows without --limit."""
+
+ITEM_WIDTH = 50
+ERROR_WIDTH = 80
+
+CANCELS_AT_ONCE = 50
+"""Concurrent requests of `cancel --all`. The node puts them into few log entries."""
+
+Job = dict[str, Any]
+"""A `ListedJob` as JSON, with `age` and `due_in` in place of the cluster's times."""
+
+
+def add_to(commands: Any) -> None:
+    """Add the command and its subcommands to a parser."""
+    jobs = commands.add_parser(
+        'jobs',
+        help='list work queues and their jobs; retry, drop or cancel jobs',
+        description='Without an action, list the work queues with their numbers of jobs.\n\n'
+        'A job is ready (it waits for a worker), delayed (it waits for its time), taken\n'
+        '(a worker runs it) or failed (it gets no further attempt). For example:\n\n'
+        '  consensual jobs list --queue mails --state failed\n'
+        '  consensual jobs show --queue mails 17\n'
+        '  consensual jobs retry --queue mails --all',
+    )
+    _add_common(jobs, list_queues)
+    actions = jobs.add_subparsers(title='actions', metavar='[ACTION]')
+    job_id = number_argument('the id of a job')
+
+    parser = _add_action(actions, 'list', 'list jobs with their items and last errors', list_jobs)
+    parser.description += (
+        '\nThe age is the time since a job became ready, or since its last attempt failed.'
+    )
+    parser.add_argument('--state', choices=STATES, default=None, help='only jobs in this state')
+    parser.add_argument(
+        '--limit',
+        type=number_argument('a number of jobs'),
+        default=None,
+        metavar='N',
+        help=f'at most N jobs of each state (default: {ROWS}; with --json, all)',
+    )
+    parser.add_argument(
+        '--after',
+        type=number_argument('the id of a job', lowest=0),
+        default=0,
+        metavar='ID',
+        help='only jobs with a greater id',
+    )
+
+    parser = _add_action(actions, 'show', 'print one job with its whole item and error', show)
+    parser.add_argument('id', type=job_id, metavar='ID', help='the id of the job')
+
+    for name, text, run in (
+        ('retry', 'make failed jobs ready again, with all their attempts', retry),
+        ('drop', 'remove failed jobs for good', drop),
+        ('cancel', 'remove ready or delayed jobs for good', cancel),
+    ):
+        parser = _add_action(actions, name, text, run)
+        which = parser.add_mutually_exclusive_group(required=True)
+        which.add_argument('id', nargs='?', type=job_id, default=None, metavar='ID', help='one job')
+        which.add_argument('--all', action='store_true', default=False, help='all such jobs')
+        parser.add_argument(
+            '--yes',
+            action='store_true',
+            default=False,
+            help=argparse.SUPPRESS if run is retry else 'do not ask for confirmation of --all',
+        )
+        if run is cancel:
+            parser.add_argument(
+                '--state', choices=('ready', 'delayed'), default=None, help='with --all: only these'
+            )
+
+
+Run = Callable[[RestClient, argparse.Namespace], Awaitable[int]]
+
+
+def _add_action(actions: Any, name: str, text: str, run: Run) -> Any:
+    # A default here would replace an option before the action, as in `jobs --node URL drop 7`.
+    parser = actions.add_parser(
+        name, help=text, description=f'{text.capitalize()}.', argument_default=argparse.SUPPRESS
+    )
+    _add_common(parser, run)
+    return parser
+
+
+def _add_common(parser: Any, run: Run) -> None:
+    parser.add_argument(
+        '--queue', metavar='NAME', help='the queue; an action needs it if there are several'
+    )
+    parser.add_argument('--json', action='store_true', help='print one JSON object per line')
+    add_options(parser, run)
+
+
+class _Queue:
+    """A queue of the cluster.
+
+    path: that of the part; '' for the object itself.
+    time: the cluster's clock at this moment.
+    """
+
+    def __init__(
+        self, client: RestClient, options: argparse.Namespace, path: str, time: float
+    ) -> None:
+        self.name = path or ROOT
+        self._prefix = f'{path}.' if path else ''
+        self._client = client
+        self._options = options
+        self._clock = asyncio.get_running_loop().time
+        self._clock_offset = time - self._clock()
+
+    async def call(self, method: str, **arguments: object) -> Any:
+        """Run a command or query, and return its result."""
+        name = self._prefix + method
+        return await run_command_or_query(self._client, self._options, name, arguments)
+
+    async def read(self, state: str | None, after: int, limit: int) -> AsyncIterator[list[Job]]:
+        """Yield pages, with at most `limit` jobs in all."""
+        while limit > 0:
+            page = await self.call('consensual_jobs', state=state, after=after, limit=limit)
+            yield [self._with_ages(job) for job in page['jobs']]
+            if page['next_after'] is None:
+                return
+            after = page['next_after']
+            limit -= len(page['jobs'])
+
+    async def find(self, number: int) -> Job:
+        """Return a job. Raises `RequestError` if the queue does not have it."""
+        page = await self.call('consensual_jobs', state=None, after=number - 1, limit=1)
+        if not page['jobs'] or page['jobs'][0]['id'] != number:
+            raise RequestError(
+                f'the queue {self.name!r} has no job {number}: it is done, was cancelled or '
+                'dropped, or never existed',
+                FAILED,
+            )
+        return self._with_ages(page['jobs'][0])
+
+    def _with_ages(self, job: Job) -> Job:
+        now = self._clock() + self._clock_offset
+        ready_at = job.pop('ready_at')
+        failed_at = job.pop('failed_at')
+        since = ready_at if job['state'] == 'ready' else failed_at
+        job['age'] = None if since is None else round(max(0.0, now - since), 1)
+        job['due_in'] = round(max(0.0, ready_at - now), 1) if job['state'] == 'delayed' else None
+        return job
+
+
+async def _find_queues(client: RestClient, options: argparse.Namespace) -> list[_Queue]:
+    """Return the queue that --queue names, or else all."""
+    overview = convert(await client.ask('GET', PATH, timeout=options.timeout), Overview)
+    if overview.time is None:
+        raise RequestError(
+            'the node cannot list jobs, because it runs an earlier release or has stopped: '
+            'upgrade it, or pass another one with --node',
+            FAILED,
+        )
+    queues = {}
+    for method in overview.methods:
+        path, _, name = method.name.rpartition('.')
+        if name == 'consensual_jobs':
+            queue = _Queue(client, options, path, overview.time)
+            queues[queue.name] = queue
+    if not queues:
+        raise RequestError('the cluster has no queue: `consensual status` shows its parts', FAILED)
+    if options.queue is None:
+        return [*queues.values()]
+    if options.queue not in queues:
+        text = f'there is no queue {options.queue!r}: choose one of {", ".join(queues)}'
+        raise RequestError(text, MISUSED)
+    return [queues[options.queue]]
+
+
+async def _choose_queue(client: RestClient, options: argparse.Namespace) -> _Queue:
+    queues = await _find_queues(client, options)
+    if len(queues) > 1:
+        names = ', '.join(queue.name for queue in queues)
+        raise RequestError(f'there are several queues: pass --queue with one of {names}', MISUSED)
+    return queues[0]
+
+
+# Reading.
+
+
+async def list_queues(client: RestClient, options: argparse.Namespace) -> int:
+    """Print each queue with its numbers of jobs."""
+    rows = []
+    for queue in await _find_queues(client, options):
+        summary = await queue.call('consensual_summary')
+        rows.append({'queue': queue.name} | summary['sizes'])
+    if options.json:
+        for row in rows:
+            print_json(row)
+    else:
+        _print_table([[*rows[0]], *([*row.values()] for row in rows)])
+    return DONE
+
+
+async def list_jobs(client: RestClient, options: argparse.Namespace) -> int:
+    """Print the jobs of a queue, by state and then by id."""
+    queue = await _choose_queue(client, options)
+    states = [options.state] if options.state else STATES
+    if options.json:
+        await _list_as_json(queue, states, options.after, options.limit or sys.maxsize)
+    else:
+        await _list_as_table(queue, states, options.after, options.limit or ROWS)
+    return DONE
+
+
+async def _list_as_json(queue: _Queue, states: Sequence[str], after: int, limit: int) -> None:
+    count = 0
+    # On one terminal, the line of progress would overwrite the jobs.
+    with nullcontext() if sys.stdout.isatty() else progress(lambda: f'read {count:,} jobs'):
+        for state in states:
+            async for page in queue.read(state, after, limit):
+                count += len(page)
+                for job in page:
+                    print_json(job)
+
+
+async def _list_as_table(queue: _Queue, states: Sequence[str], after: int, limit: int) -> None:
+    rows: list[Sequence[object]] = []
+    hints = []
+    with progress(lambda: f'read {len(rows):,} jobs'):
+        for state in states:
+            end = len(rows) + limit
+            async for page in queue.read(state, after, limit + 1):
+                rows += map(_row_of, page)
+            if len(rows) > end:
+                del rows[end:]
+                last_id = rows[-1][0]
+                hints.append(
+                    f'more jobs are {state}: pass --state {state} --after {last_id}, or --limit N'
+                )
+    _print_table([('id', 'state', 'age', 'attempts', 'item', 'last error'), *rows])
+    for hint in hints:
+        _note(hint)
+
+
+def _row_of(job: Job) -> Sequence[object]:
+    item = _cut(json.dumps(job['item'], ensure_ascii=False), ITEM_WIDTH)
+    error = _cut(job['error'], ERROR_WIDTH)
+    return job['id'], _state_of(job), _duration(job['age']), job['attempts'], item, error
+
+
+async def show(client: RestClient, options: argparse.Namespace) -> int:
+    """Print all that the queue has of one job."""
+    queue = await _choose_queue(client, options)
+    job = await queue.find(options.id)
+    if options.json:
+        print_json(job)
+        return DONE
+    fields = {
+        'id': job['id'],
+        'state': _state_of(job),
+        'age': _duration(job['age']),
+        'attempts': job['attempts'],
+        'priority': job['priority'],
+        'key': '-' if job['key'] is None else job['key'],
+        'item': json.dumps(job['item'], ensure_ascii=False),
+        'last error': job['error'] or '-',
+    }
+    _print_table([*fields.items()])
+    return DONE
+
+
+# Changing.
+
+
+async def retry(client: RestClient, options: argparse.Namespace) -> int:
+    """Make one failed job ready, or all."""
+    queue = await _choose_queue(client, options)
+    key_rule = 'a job stays failed while another one has its key'
+    if not options.all:
+        if await queue.call('retry_failed', id=options.id):
+            return _print_count(options, 'retried', 1)
+        job = await queue.find(options.id)
+        is_blocked = job['state'] == 'failed'
+        raise _refusal(job, key_rule if is_blocked else 'only a failed job can be retried')
+    failed = (await queue.call('consensual_summary'))['sizes']['failed']
+    count = await _add_up('retried', _sweep(queue, retries=True), failed)
+    if count < failed:
+        _note(f'{failed - count:,} job(s) were not retried: {key_rule}')
+    return _print_count(options, 'retried', count)
+
+
+async def drop(client: RestClient, options: argparse.Namespace) -> int:
+    """Remove one failed job, or all."""
+    queue = await _choose_queue(client, options)
+    if not options.all:
+        if await queue.call('drop_failed', id=options.id):
+            return _print_count(options, 'dropped', 1)
+        rule = 'only a failed job can be dropped; for a ready or delayed one, use cancel'
+        raise _refusal(await queue.find(options.id), rule)
+    failed = (await queue.call('consensual_summary'))['sizes']['failed']
+    if not options.yes and not _confirm_removal(queue, failed, ['failed']):
+        return FAILED
+    count = await _add_up('dropped', _sweep(queue, retries=False), failed)
+    return _print_count(options, 'dropped', count)
+
+
+async def cancel(client: RestClient, options: argparse.Namespace) -> int:
+    """Remove one job that is ready or delayed, or all that were put before this call."""
+    if options.state and not options.all:
+        raise RequestError('--state needs --all: leave it out for one job', MISUSED)
+    queue = await _choose_queue(client, options)
+    summary = await queue.call('consensual_summary')
+    if summary['has_own_cancel']:
+        raise RequestError(
+            f'the class of the queue {queue.name!r} has its own `cancel`, which may do something '
+            'else: look it up with `consensual describe`, and run it with `consensual call`',
+            FAILED,
+        )
+    if not options.all:
+        if await queue.call('cancel', id=options.id):
+            return _print_count(options, 'cancelled', 1)
+        rule = 'only a ready or delayed job can be cancelled; for a failed one, use drop'
+        raise _refusal(await queue.find(options.id), rule)
+    states = [options.state] if options.state else ['delayed', 'ready']  # the way that jobs move
+    total = sum(summary['sizes'][state] for state in states)
+    if not options.yes and not _confirm_removal(queue, total, states):
+        return FAILED
+    count = await _add_up('cancelled', _cancel_all(queue, states, summary['last_id']), total)
+    return _print_count(options, 'cancelled', count)
+
+
+async def _sweep(queue: _Queue, *, retries: bool) -> AsyncIterator[int]:
+    """Retry or drop the failed jobs, and yield their number after each step."""
+    after = 0
+    while after is not None:
+        count, after = await queue.call('consensual_sweep', after=after, retries=retries)
+        yield count
+
+
+async def _cancel_all(queue: _Queue, states: Sequence[str], last_id: int) -> AsyncIterator[int]:
+    """Cancel the jobs up to an id, and yield their number after each step."""
+    for state in states:
+        async for page in queue.read(state, 0, sys.maxsize):
+            numbers = [job['id'] for job in page if job['id'] <= last_id]
+            if page and not numbers:
+                break
+            for start in range(0, len(numbers), CANCELS_AT_ONCE):
+                step = numbers[start : start + CANCELS_AT_ONCE]
+                calls = [queue.call('cancel', id=number) for number in step]
+                outcomes = await asyncio.gather(*calls, return_exceptions=True)
+                yield outcomes.count(True)
+                if errors := [each for each in outcomes if isinstance(each, BaseException)]:
+                    raise max(errors, key=_may_have_changed)
+
+
+def _may_have_changed(error: BaseException) -> bool:
+    return not isinstance(error, RequestError) or error.status == UNKNOWN
+
+
+async def _add_up(verb: str, steps: AsyncIterator[int], total: int) -> int:
+    """Run the steps with a line of progress, and return the number of their jobs."""
+    count = 0
+    try:
+        with progress(lambda: f'{verb} {count:,} of {total:,} jobs'):
+            async for step in steps:
+                count += step
+    except RequestError as error:
+        if not count:
+            raise
+        status = UNKNOWN if error.status == UNAVAILABLE else error.status  # something was changed
+        text = f'stopped after {count:,} job(s) were {verb}: {error}'
+        raise RequestError(text, status) from error
+    return count
+
+
+def _confirm_removal(queue: _Queue, count: int, states: Sequence[str]) -> bool:
+    jobs = f'All {" and ".join(states)} jobs of the queue {queue.name!r}'
+    return confirm(printable(f'{jobs} will be removed for good: {count:,} at present.'))
+
+
+def _refusal(job: Job, rule: str) -> RequestError:
+    return RequestError(f'job {job["id"]} is in the state {job["state"]}: {rule}', FAILED)
+
+
+# Output.
+
+
+def _print_count(options: argparse.Namespace, verb: str, count: int) -> int:
+    if options.json:
+        print_json({verb: count})
+    else:
+        print(f'{verb} {count:,} {"job" if count == 1 else "jobs"}')
+    return DONE
+
+
+def _note(text: str) -> None:
+    sys.stdout.flush()
+    print(printable(text), file=sys.stderr)
+
+
+def _print_table(rows: Sequence[Sequence[object]]) -> None:
+    lines = [[printable(str(cell)) for cell in row] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    for line in lines:
+        print('  '.join(map(str.ljust, line, widths)).rstrip())
+
+
+def _cut(text: str, width: int) -> str:
+    text = printable(text[: width + 1])
+    return text if len(text) <= width else f'{text[: width - 3]}...'
+
+
+def _state_of(job: Job) -> str:
+    due = '' if job['due_in'] is None else f', due in {_duration(job["due_in"])}'
+    return f'{job["state"]}{due}'
+
+
+def _duration(seconds: float | None) -> str:
+    if seconds is None:
+        return '-'
+    for unit, length in ('d', 86400), ('h', 3600), ('min', 60):
+        if seconds >= 2 * length:
+            return f'{seconds / length:.0f} {unit}'
+    return f'{seconds:.0f} s'
