@@ -280,6 +280,8 @@ class _Client:
         self._sent_leader: str | None = None  # None until the first message is sent
         self._cluster = node.client_sessions.cluster_id
         self._responses: list[Response] = []  # sent by `_flush`
+        self._ended: deque[tuple[int, Future[Any]]] = deque()  # commands that need a response
+        self._is_flush_due = False
         self._is_draining = False
         # The requests without a response, by number. Each value is a pair: the pending command
         # (None for a query), and the number of characters of the parameters.
@@ -440,7 +442,7 @@ class _Client:
         self._in_flight[number] = call, size
         self._size += size
         if call is not None:
-            call.future.add_done_callback(partial(self._respond_when_done, number, ''))
+            call.on_end = partial(self._end_command, number, call.future)
 
     def _start_round(self, request: ExecuteRound) -> None:
         round_ = Round(request.actions, request.parameters)
@@ -527,6 +529,26 @@ class _Client:
 
     # responses
 
+    def _end_command(self, number: int, future: 'Future[Any]') -> None:
+        self._ended.append((number, future))
+        if not self._is_flush_due:
+            self._flush_soon()
+
+    def _flush_soon(self) -> None:
+        self._loop.call_soon(self._respond_and_flush)
+        self._is_flush_due = True
+
+    def _respond_and_flush(self) -> None:
+        try:
+            while self._ended:
+                number, future = self._ended.popleft()
+                self._respond_when_done(number, '', future)
+        except BaseException:  # the other calls still need their responses
+            self._flush_soon()
+            raise
+        self._is_flush_due = False
+        self._flush()
+
     def _respond_when_done(self, number: int, name: str, future: 'Future[Any]') -> None:
         """Respond to a request whose future is done. `name` is the query's; '' for a command."""
         if future.cancelled():
@@ -591,8 +613,8 @@ class _Client:
             self._send([response])
         else:
             self._responses.append(response)
-            if len(self._responses) == 1:
-                self._loop.call_soon(self._flush)
+            if not self._is_flush_due:
+                self._flush_soon()
             elif len(self._responses) == MESSAGE_LENGTH:
                 self._flush()
         if self._is_draining:

@@ -580,6 +580,8 @@ class CommandRequests(CommandSender[PendingCommand]):
         else:
             self._backlog.discard(call)
             self._awaiting_session.pop(call, None)
+        if call.on_end is not None:
+            call.on_end()
 
 
 # Do not advise callers to check the state first: the command can still be applied after the check.

@@ -1,5 +1,6 @@
 """The commands and rounds that callers wait for on a node. `commands` and `rounds` send them."""
 
+from collections.abc import Callable
 from typing import Protocol, TypeVar
 
 from consensual.raft.calls.bulk import Round
@@ -33,6 +34,8 @@ class PendingCommand(LeaderCall):
     size: the bytes of memory for its text.
     is_urgent: see `CommandHandler`.
     cost, admitted_at: its estimated seconds of work, and when it became pending; see `Workload`.
+    on_end: called once, just before or after `future` is done. It must only schedule its work.
+        So many calls can share one callback of the event loop, which those of futures cannot.
     is_complete: `text`, the parameters as JSON, needs no defaults filled in; see `CheckedText`.
     payload: the content of its log entry; None until the command has a sequence number.
     key: identifies the payload; None while `payload` is None.
@@ -53,6 +56,7 @@ class PendingCommand(LeaderCall):
     is_urgent: bool = False
     cost: float = 0.0
     admitted_at: float = 0.0
+    on_end: Callable[[], None] | None = None
 
     def __repr__(self) -> str:  # without the parameters, which may be secret
         return f'PendingCommand({self.action!r}, {len(self.action) + len(self.text)} characters)'
