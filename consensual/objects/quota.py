@@ -8,6 +8,7 @@ depend on both, so nothing here may depend on a node's memory, or on its version
 import re
 from collections.abc import Callable, Collection
 from operator import attrgetter
+from types import NoneType
 from typing import Annotated, Any
 
 from msgspec import Meta, json
@@ -32,9 +33,8 @@ PROTOCOL = 4
 RESERVE_PROTOCOL = 5
 """The first protocol version in which a part can grow beyond the quota; see `quota_of`."""
 
-VALUE_SIZE = 8
-OVERHEADS: dict[type, int] = {dict: 72, list: 24, str: 24}
-"""Bytes that each JSON value counts beside its text; `VALUE_SIZE` for all other types.
+OVERHEADS = {dict: 72, list: 24, str: 24, int: 8, float: 8, bool: 8, NoneType: 8}
+"""Bytes that each JSON value counts beside its text.
 
 Replicated state depends on them, so only a new protocol version can change them."""
 
@@ -266,10 +266,7 @@ class ObjectQuota:
             stored = downgrade(decode(copier.describe(value, self._rules)))
         except ValueError:  # the next snapshot reports it
             return 0
-        text = encode(stored)
-        # The attribute itself is there anyway.
-        size = len(text) + _overhead_of(text) - OVERHEADS.get(type(stored), VALUE_SIZE)
-        return size if text.isascii() else size + _widening_of(stored)
+        return len(encode(stored)) + _overhead_of(stored)
 
 
 ADVICE = (
@@ -279,30 +276,16 @@ ADVICE = (
 """Outcomes of old log entries have this text, so it must not change."""
 
 
-def _overhead_of(text: bytes) -> int:
-    """Return the `OVERHEADS` of all values in a JSON text without spaces between its tokens."""
-    pieces = text.replace(b'\\\\', b'').replace(b'\\"', b'').split(b'"')
-    outline = b's'.join(pieces[::2])  # {"a":["b",1]} becomes {s:[s,1]}
-    strings = len(pieces) // 2 - outline.count(b':')  # without the keys
-    dicts = outline.count(b'{')
-    lists = outline.count(b'[')
-    # Values that contain no others are separated by exactly one comma.
-    leaves = outline.count(b',') + 1
-    others = leaves - strings - outline.count(b'{}') - outline.count(b'[]')
-    containers = dicts * OVERHEADS[dict] + lists * OVERHEADS[list]
-    return containers + strings * OVERHEADS[str] + others * VALUE_SIZE
-
-
-def _widening_of(value: object) -> int:
-    """Return what the strings in a value of JSON types count because they are not ASCII."""
-    size = 0
-    values = [value]
+def _overhead_of(value: Any) -> int:
+    """Return what a value of JSON types counts beside its text."""
+    size, values = -OVERHEADS[type(value)], [value]  # the attribute itself is there anyway
     for each in values:  # the list grows meanwhile
-        if type(each) is dict:
+        size += OVERHEADS[kind := type(each)]
+        if kind is dict:
             values += each.values()
-        elif type(each) is list:
+        elif kind is list:
             values += each
-        elif type(each) is str and not each.isascii():  # one character can widen all; see PEP 393
+        elif kind is str and not each.isascii():  # one character can widen all; see PEP 393
             size += len(each) * (2 if _WIDEST.search(each) else 1)
     return size
 
