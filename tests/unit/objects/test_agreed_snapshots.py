@@ -150,6 +150,13 @@ def test_idle_cluster_takes_none_until_its_timer_runs():
         assert fees(simulation) == [1]
 
 
+def test_status_shows_commands_to_replay_until_the_snapshot_is_durable():
+    with running(bank(), 1, write_time=0.1) as simulation:
+        call(simulation, 'pay')
+        assert simulation.run_until(lambda: not simulation['n1'].status.commands_to_replay)
+        assert snapshots(simulation) != {None}
+
+
 def test_interval_grows_with_the_state():
     with running(bank(), 1) as simulation:
         call(simulation, 'note', 480)

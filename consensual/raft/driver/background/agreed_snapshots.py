@@ -327,7 +327,7 @@ class AgreedSnapshots(Component):
         index = attempt.agreement.index
         taken = SnapshotTaken(state.incarnation, index, *capture, is_agreed=True)
         await self._snapshotter.store(taken, attempt.revision.commands, attempt.began_at)
-        await self._runtime.until_durable()
+        await self._runtime.until_durable()  # also if a later snapshot has overtaken it
         if index >= self._reports.agreed_index:
             self._reports.agreed_index = index
             self.kept = attempt.revision

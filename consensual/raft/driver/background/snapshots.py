@@ -199,7 +199,7 @@ class Snapshotter(Component):
         await self.store(SnapshotTaken(incarnation, index, data, checksum), count, started_at)
 
     async def store(self, taken: SnapshotTaken, count: int, started_at: float) -> None:
-        """Pass a snapshot to the core, unless that has a later one. It is not durable yet.
+        """Pass a snapshot to the core, unless that has a later one. Wait for an agreed one's write.
 
         count: `OutcomeChecksums.count` at its entry.
         """
@@ -215,6 +215,8 @@ class Snapshotter(Component):
             runtime.add_event(taken)
             self._applier.captures.snapshot_failure = None
             await sleep(0)  # the core processes the event in the next iteration of the event loop
+            if taken.is_agreed:  # an operator may kill the node once the status shows no replay
+                await runtime.until_durable()
             if runtime.state.snapshot_index == taken.index:
                 self._applier.covered_count = max(self._applier.covered_count, count)
 
