@@ -4,6 +4,14 @@
 - One that begins with `# from examples/name.py` is cut from that program, which other tests run.
 - A `diff` block changes a file. Its first line is `--- ` and the name of the file.
 - The commands of a `console` block are run, and their output is compared with that on the page.
+  A command goes on after a backslash, and an `export` holds for the rest of its terminal.
+- A block such as `console title="Terminal 1"` has a command that keeps running. The lines below it
+  must appear in its output before the page goes on, except to start further terminals.
+
+Comments, which the reader does not see, stand for what the prose tells the reader to do:
+
+- `<!-- test: stop Terminal 1, Terminal 2 -->` presses Ctrl-C there; `kill` sends SIGKILL instead.
+- `<!-- test: repeat -->` repeats each command of the next block until it succeeds as shown.
 
 Indented blocks need other programs or hosts. `fragment` returns one to the test that has those.
 
@@ -19,6 +27,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -27,8 +36,15 @@ from textwrap import dedent
 import pytest
 
 ROOT = Path(__file__).parents[2]
-BLOCK = re.compile(r'^```(\w+)\n(.*?)^```$', re.MULTILINE | re.DOTALL)
+BLOCK = re.compile(r'^```(\w+)[^\n]*\n(.*?)^```$', re.MULTILINE | re.DOTALL)
 """A code block: its language and its text."""
+
+STEP = re.compile(
+    r'^```(?P<language>\w+)(?: title="(?P<title>[^"]+)")?\n(?P<block>.*?)^```$'
+    r'|^<!-- test: (?P<action>\w+) (?:(?P<titles>[^\n]+) )?-->$',
+    re.MULTILINE | re.DOTALL,
+)
+"""A code block, or a comment for the test."""
 
 PYTEST_OPTIONS = '-p no:cacheprovider', '-W error', '-o asyncio_default_fixture_loop_scope=function'
 """Write no cache, and fail on warnings. Without the last option, pytest-asyncio warns itself."""
@@ -42,23 +58,128 @@ CARET_LINES = re.compile(r'^(?:E +)? *\^+\n', re.MULTILINE)
 
 def follow(text: str, folder: Path) -> list[str]:
     """Follow a page in a folder; return the commands that were run."""
-    ran: list[str] = []
-    for language, block in blocks(text):
-        match language:
+    reader = Reader(folder)
+    try:
+        for step in STEP.finditer(text):
+            reader.take(step)
+        reader.wait_for_terminals()
+    finally:
+        for terminal in reader.terminals.values():
+            terminal.end(signal.SIGKILL)
+    return reader.ran
+
+
+class Terminal:
+    """A command that keeps running, and the lines that the page shows of its output."""
+
+    def __init__(self, script: str, shown: str, log: Path) -> None:
+        self._script = script
+        self._log = log
+        lines = [line for line in shown.splitlines() if line != '…']
+        self._pattern = pattern_of(''.join(f'…\n{line}\n' for line in lines))
+        with log.open('wb') as output:
+            self._process = subprocess.Popen(  # noqa: S602 - the page's own commands
+                script,
+                shell=True,
+                cwd=log.parent,
+                env=shell_environment(log.parent),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+                # Tests that run as a background job ignore Ctrl-C, and would pass that on.
+                preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
+            )
+
+    def wait_for_output(self) -> None:
+        """Wait for the shown lines. Fail if the command has failed, or has ended without them."""
+        deadline = time.monotonic() + COMMAND_TIMEOUT
+        while True:
+            status = self._process.poll()
+            output = self._log.read_text(encoding='utf-8', errors='replace')
+            report = f'$ {self._script}\n{output}'
+            assert not status, report
+            if self._pattern.match(output):
+                return
+            assert status is None, report
+            assert time.monotonic() < deadline, report
+            time.sleep(0.1)
+
+    def end(self, number: signal.Signals) -> None:
+        """Send a signal to the command and its children, and wait for its end."""
+        if self._process.poll() is None:
+            os.killpg(self._process.pid, number)
+        self._process.wait(COMMAND_TIMEOUT)
+
+
+class Reader:
+    """Someone who follows a page, with the terminals that they have opened."""
+
+    def __init__(self, folder: Path) -> None:
+        self.ran: list[str] = []
+        self.terminals: dict[str, Terminal] = {}
+        self._folder = folder
+        self._exports: dict[str | None, str] = {}
+        self._repeats = False
+
+    def take(self, step: re.Match[str]) -> None:
+        """Do what a block or a comment says."""
+        if step['title'] is None:
+            self.wait_for_terminals()
+        block = step['block']
+        match step['language'] or step['action']:
             case 'python' if block.startswith('# from '):
                 check_excerpt(block)
             case 'python':
-                write_file(block, folder)
+                write_file(block, self._folder)
             case 'diff':
-                apply_diff(folder, block)
+                apply_diff(self._folder, block)
             case 'console':
-                for command, expected in commands(block):
-                    ran.append(command)
-                    output = run(command, folder)
-                    assert pattern_of(expected).fullmatch(output), f'$ {command}\n{output}'
+                for command, shown in commands(block):
+                    self._type(command, shown, step['title'])
+                self._repeats = False
+            case 'repeat':
+                self._repeats = True
+            case 'stop':
+                self._end(step['titles'], signal.SIGINT)
+            case 'kill':
+                self._end(step['titles'], signal.SIGKILL)
             case _:
-                pytest.fail(f'{language!r} is not python, diff or console: {block}')
-    return ran
+                pytest.fail(f'not python, diff, console, repeat, stop or kill: {step[0]}')
+
+    def wait_for_terminals(self) -> None:
+        """Wait until each terminal has printed what the page shows."""
+        for terminal in self.terminals.values():
+            terminal.wait_for_output()
+
+    def _type(self, command: str, shown: str, title: str | None) -> None:
+        self.ran.append(command)
+        exports = self._exports.get(title, '')
+        if command.startswith('export ') and ';' not in command:
+            self._exports[title] = f'{exports}{command}\n'
+        elif title is None:
+            self._check(exports + command, shown)
+        else:
+            assert title not in self.terminals, f'{title} still runs a command: $ {command}'
+            log = self._folder / f'.terminal-{len(self.ran)}'
+            self.terminals[title] = Terminal(f'{exports}exec env {command}', shown, log)
+
+    def _check(self, script: str, shown: str) -> None:
+        deadline = time.monotonic() + COMMAND_TIMEOUT
+        while True:
+            done = run_shell(script, self._folder)
+            output = CARET_LINES.sub('', done.stdout)
+            is_too_early = self._repeats and done.returncode != 0
+            if pattern_of(shown).fullmatch(output) and not is_too_early:
+                return
+            may_repeat = self._repeats and time.monotonic() < deadline
+            assert may_repeat, f'$ {script}\n{output}'
+            time.sleep(0.2)
+
+    def _end(self, titles: str, number: signal.Signals) -> None:
+        for title in titles.split(', '):
+            self.terminals[title].end(number)
+            del self.terminals[title]
 
 
 def check_excerpt(block: str) -> None:
@@ -110,7 +231,7 @@ def fragment(page: str, beginning: str) -> str:
 def commands(text: str) -> Iterator[tuple[str, str]]:
     """Yield the commands of a console block, each with the expected output."""
     for part in re.split(r'^\$ ', text, flags=re.MULTILINE)[1:]:
-        command, _, output = part.partition('\n')
+        command, output = re.split(r'(?<!\\)\n', part, maxsplit=1)
         yield command, output
 
 
@@ -139,18 +260,27 @@ def pattern_of_line(line: str) -> str:
 
 def run(command: str, folder: Path) -> str:
     """Run a command in a shell; return its output, including that on stderr."""
-    done = subprocess.run(  # noqa: S602 - the page's own commands
+    return CARET_LINES.sub('', run_shell(command, folder).stdout)
+
+
+def run_shell(command: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """Run a command in a shell; return its status and its output."""
+    return subprocess.run(  # noqa: S602 - the page's own commands
         command,
         shell=True,
         cwd=folder,
-        env=environment() | {'PATH': f'{script_folder(folder)}{os.pathsep}{environment()["PATH"]}'},
+        env=shell_environment(folder),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         encoding='utf-8',
         timeout=COMMAND_TIMEOUT,
         check=False,
     )
-    return CARET_LINES.sub('', done.stdout)
+
+
+def shell_environment(folder: Path) -> dict[str, str]:
+    """Return the environment variables of a shell that has the command `consensual`."""
+    return environment() | {'PATH': f'{script_folder(folder)}{os.pathsep}{environment()["PATH"]}'}
 
 
 def script_folder(folder: Path) -> Path:

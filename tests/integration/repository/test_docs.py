@@ -104,6 +104,13 @@ def test_excerpt_that_differs_from_its_program_fails(tmp_path: Path) -> None:
         follow('```python\n# from examples/orders.py\nself.total -= 1\n```', tmp_path)
 
 
+@pytest.mark.more
+@pytest.mark.parametrize('command', ['echo goodbye', 'cat goodbye'])
+def test_terminal_that_does_not_print_what_is_shown_fails(command: str, tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match='goodbye'):
+        follow(f'```console title="Terminal 1"\n$ {command}\nhello\n```', tmp_path)
+
+
 @dataclass
 class Item:
     price: float

@@ -35,6 +35,12 @@ def test_first_program_is_that_of_the_quick_start() -> None:
     assert 'Cluster(' in blocks[0]
 
 
+def test_commands_for_the_terminals_are_those_of_the_quick_start() -> None:
+    pattern = re.compile(r'python stock\.py \S+')
+    quick_start = (ROOT / 'docs' / 'index.md').read_text(encoding='utf-8')
+    assert pattern.findall(README.read_text(encoding='utf-8')) == pattern.findall(quick_start)[:3]
+
+
 def test_links_in_the_readme_refer_to_existing_files() -> None:
     targets = re.findall(r'\]\((?!http)([^)#]+)[)#]', README.read_text(encoding='utf-8'))
     assert targets
