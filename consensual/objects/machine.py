@@ -44,7 +44,7 @@ from consensual.raft.built_in import AT_LEASE_END, HAS_ROOM
 from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.chunks import Divided, join
 from consensual.raft.errors import ClusterForming, InvalidParameters, InvariantViolated, NotInUse
-from consensual.raft.handlers import conditional_form, processor_failed
+from consensual.raft.handlers import conditional_form, join_conditions, processor_failed
 from consensual.raft.interfaces import MachineHooks
 from consensual.raft.overview import MethodOverview, Overview
 from consensual.raft.parameters import SIZE_LIMIT
@@ -247,11 +247,10 @@ class MethodMachine:
             takes_no_arguments = method.when_id == id(method.when)
             if takes_no_arguments:
                 self._plain_conditions[name] = handler.when
-            conditional = replace(
-                self._handler(part, method, name + CONDITIONAL),
-                when=handler.when,
-                unless=handler.unless,
-            )
+            # Joined first, so that both run in one copy of the `decimal` context.
+            holds = join_conditions(*method.bind_conditions(part.root, part.path))
+            conditional = self._handler(part, method, name + CONDITIONAL)
+            conditional = replace(conditional, when=self._prepare(holds))
             self.processors[name + CONDITIONAL] = conditional_form(conditional)
             self._commands[name + CONDITIONAL] = method
         self.processors[name], self._commands[name] = handler, method
@@ -260,17 +259,16 @@ class MethodMachine:
         self, part: ReplicatedPart, method: Method, handler: CommandHandler
     ) -> CommandHandler:
         """Return a handler with conditions. Commands that share `when` then share its line."""
-
-        def prepare(condition: Callable[[Any], object]) -> Callable[[Any], object]:
-            holds = self.quota.marking_refusals(condition)
-            return lambda packed: run_in(self._decimal, holds, packed)
-
-        if method.unless is not None:
-            handler = replace(handler, unless=prepare(method.bind_exemption(part.root, part.path)))
-        when = prepare(method.bind_condition(part.root, part.path))
-        handler = replace(handler, when=when, when_key=method.when_key)
+        when, unless = method.bind_conditions(part.root, part.path)
+        if unless is not None:
+            handler = replace(handler, unless=self._prepare(unless))
+        handler = replace(handler, when=self._prepare(when), when_key=method.when_key)
         first = self._first_with_condition.setdefault((part, method.when_id), handler)
         return replace(handler, when=first.when, when_key=first.when_key)
+
+    def _prepare(self, condition: Callable[[Any], object]) -> Callable[[Any], object]:
+        holds = self.quota.marking_refusals(condition)
+        return lambda packed: run_in(self._decimal, holds, packed)
 
     def _encode_call(
         self, action: Any, arguments: Sequence[Any], keywords: Mapping[str, Any]

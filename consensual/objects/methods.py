@@ -249,13 +249,14 @@ class Method:
         """Like `condition_key`, for `when` alone."""
         return _select(text, self._when_names)
 
-    def bind_condition(self, root: object, path: str) -> Callable[[Any], object]:
-        """Like `bind`, for `when`."""
-        return self._bind_condition(self.when, self._when_names, root, path)
-
-    def bind_exemption(self, root: object, path: str) -> Callable[[Any], object]:
-        """Like `bind`, for `unless`."""
-        return self._bind_condition(self.unless, self._unless_names, root, path)
+    def bind_conditions(
+        self, root: object, path: str
+    ) -> tuple[Callable[[Any], object], Callable[[Any], object] | None]:
+        """Like `bind`, for `when` and `unless`."""
+        when = self._bind_condition(self.when, self._when_names, root, path)
+        if self.unless is None:
+            return when, None
+        return when, self._bind_condition(self.unless, self._unless_names, root, path)
 
     def _bind_condition(
         self, condition: Any, names: tuple[str, ...], root: object, path: str

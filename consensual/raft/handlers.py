@@ -132,11 +132,17 @@ def names_for_schema(handlers: Mapping[str, Processor]) -> set[str]:
     return {*with_conditional_forms(handlers), *(AT_LEASE_END + name for name in ending)}
 
 
+def join_conditions(
+    when: Callable[[Any], object], unless: Callable[[Any], object] | None
+) -> Callable[[Any], object]:
+    """Return the condition under which a conditional command is applied."""
+    return when if unless is None else lambda value: unless(value) or when(value)
+
+
 def conditional_form(handler: 'CommandHandler') -> 'CommandHandler':
     """Return the handler that applies this one only if its condition holds."""
     when: Any = handler.when
-    unless = handler.unless
-    holds = when if unless is None else lambda value: unless(value) or when(value)
+    holds = join_conditions(when, handler.unless)
     return replace(
         handler, function=apply_if(holds, handler.function), when=None, at_lease_end=False
     )
