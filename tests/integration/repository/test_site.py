@@ -15,7 +15,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from consensual.raft import errors
-from tests.support.pages import ROOT
+from tests.support.pages import ROOT, environment
 
 DOCS = ROOT / 'docs'
 REFERENCE = DOCS / 'reference'
@@ -64,12 +64,14 @@ class Page(HTMLParser):
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Build the site from a copy of the documentation; return its folder."""
     folder = tmp_path_factory.mktemp('site')
-    for name in ('docs', 'examples', 'consensual', '.ci'):
+    for name in ('docs', 'examples', 'benchmarks', 'consensual', '.ci'):
         shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns('__pycache__'))
-    shutil.copy(ROOT / 'zensical.toml', folder)
+    for name in ('zensical.toml', 'CHANGELOG.md'):
+        shutil.copy(ROOT / name, folder)
     done = subprocess.run(
         [sys.executable, '-m', 'zensical', 'build', '--strict'],
         cwd=folder,
+        env=environment(),  # with ruff on the path, which formats the signatures
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         encoding='utf-8',
@@ -115,6 +117,49 @@ def test_former_page_leads_to_the_design(site: Path, name: str) -> None:
     assert {urldefrag(link).url for link in links} == {'../design/'}
 
 
+def read_entry(site: Path, page: str, name: str) -> str:
+    """Return the HTML of an entry of the reference, up to the next heading."""
+    html = (site / 'reference' / page / 'index.html').read_text(encoding='utf-8')
+    _, found, rest = html.partition(f'id="consensual.{page}.{name}"')
+    assert found
+    return re.split(r'<h\d', rest)[0]
+
+
+@pytest.mark.more
+@pytest.mark.parametrize(
+    ('page', 'name', 'shown'),
+    [
+        ('objects', 'Cluster', 'Cluster(url:'),
+        ('objects', 'Cluster.state', 'state:'),
+        ('http', 'Client', 'Client(seeds:'),
+        ('collections', 'Semaphore', 'Semaphore(limit:int)'),
+        ('collections', 'Queue.put', 'asynccommand'),
+    ],
+)
+def test_reference_shows_how_to_call(site: Path, page: str, name: str, shown: str) -> None:
+    assert shown in re.sub(r'<[^>]*>|\s', '', read_entry(site, page, name))
+
+
+@pytest.mark.more
+def test_reference_links_the_names_in_docstrings(site: Path) -> None:
+    assert '#consensual.collections.Queue.take"' in read_entry(site, 'collections', 'Queue.receive')
+
+
+@pytest.mark.more
+@pytest.mark.parametrize('page', ['objects', 'collections', 'http'])
+def test_reference_hides_internals(site: Path, page: str) -> None:
+    anchors = Page(site / 'reference' / page / 'index.html').anchors
+    assert [each for each in anchors if re.search(r'\.(consensual_|round_sender)', each)] == []
+
+
+@pytest.mark.more
+@pytest.mark.parametrize(
+    ('page', 'anchor'), [('changelog', 'changelog'), ('benchmarks', 'how-it-is-measured')]
+)
+def test_site_has_the_files_that_it_embeds(site: Path, page: str, anchor: str) -> None:
+    assert anchor in Page(site / 'project' / page / 'index.html').anchors
+
+
 def test_broken_links_are_detected(tmp_path: Path) -> None:
     """This shows that the test above can fail."""
     text = '<a href="b.html"><a href="#c"><a href="a.html"><p id="d"><a href="#d">'
@@ -145,11 +190,12 @@ def test_reference_has_every_public_name(name: str) -> None:
 
 @pytest.mark.parametrize('page', GENERATED, ids=lambda page: page.stem)
 def test_reference_can_be_read_without_building_the_site(page: Path) -> None:
-    """Each name that the build documents is also in a table."""
+    """Each name that the build documents is also in a table, with a link to its entry."""
     text = page.read_text(encoding='utf-8')
-    documented = re.findall(r'^::: [\w.]+\.(\w+)$', text, re.MULTILINE)
+    documented = re.findall(r'^::: ([\w.]+\.(\w+))$', text, re.MULTILINE)
     tables = ''.join(re.findall(r'^\| name \| purpose \|\n(?:\|.*\n)+', text, re.MULTILINE))
-    assert re.findall(r'^\| `(?:[\w.]+\.)?(\w+)` \|', tables, re.MULTILINE) == documented
+    rows = re.findall(r'^\| \[`(?:[\w.]+\.)?(\w+)`\]\(#([\w.]+)\) \|', tables, re.MULTILINE)
+    assert [(path, name) for name, path in rows] == documented
 
 
 def test_original_repository_is_named_only_in_the_credits() -> None:
