@@ -72,7 +72,6 @@ class Handle:
         timeout: seconds for each round of commands. Default: that of the cluster or client.
 
         The order also holds if a connection is lost. See `Node.execute_many`, also for the errors.
-        The cause of `BulkFailed` is `NotInUse` if a client's node runs an earlier release.
         """
         return BulkCall(commands, *self.round_sender(timeout))
 
@@ -152,8 +151,8 @@ class Handle:
             run for ever.
         every: seconds from the start of one run to that of the next. Then this call never
             returns, and the lock is held between the runs. By default, this call returns when the
-            job does. Processes that still wait run the job after that. From protocol version 3 on,
-            the cluster knows when the last completed run started, and the next holder goes by that.
+            job does. Processes that still wait run the job after that. The cluster knows when the
+            last completed run started, and the next holder goes by that.
         ttl: seconds after which another process can run the job if this one fails.
         grace: seconds for the cleanup of the job if this call is cancelled. The lock is held
             meanwhile. A warning is logged after 10 s.

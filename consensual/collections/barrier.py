@@ -21,9 +21,13 @@ from consensual import (
 class Barrier:
     """Callers wait until enough of them have arrived. Then the next round begins.
 
+        barrier = Barrier(2)
+        async with Cluster(url, peers=urls, state=barrier, data='data'):
+            print(await asyncio.gather(barrier.wait(), barrier.wait()))  # [0, 0]
+
     A caller that is cancelled, or whose process has failed, does not count. The lease of such a
     caller lasts for a while, so a full round has a *roll call*: it opens when each party has
-    confirmed after the last arrival. That needs protocol version 4.
+    confirmed after the last arrival.
 
     parties: the number of callers in each round.
     """

@@ -15,6 +15,11 @@ T = TypeVar('T')
 class Dict(Generic[K, V]):
     """A replicated dict. Without type arguments, it has str keys and JSON values.
 
+        prices = Dict[str, int]()
+        async with Cluster(url, peers=urls, state=prices, data='data'):
+            await prices.set('tea', 3)
+            print(await prices.get('tea'))  # 3
+
     data: the items on this node, which may be out of date. Do not change them.
     """
 

@@ -21,6 +21,11 @@ MAX_WEIGHTS = 1 << 19
 class Group(Generic[T]):
     """Members with a name and a value, such as an address. One that fails is removed by itself.
 
+        servers = Group[int]()
+        async with Cluster(url, peers=urls, state=servers, data='data'):
+            async with servers.join('a', 8000):
+                print(await servers.members())  # {'a': 8000}
+
     Watch a query to learn of changes. A member acts on a change a moment after it is made, so two
     may briefly work on the same key: where that does harm, also take a lock, or check a token.
     """

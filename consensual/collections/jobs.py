@@ -59,7 +59,7 @@ class FailedJob(Generic[T]):
     """A job that gets no further attempt.
 
     error, time: why and when its last attempt failed, by the cluster's clock (`Context.time`).
-        They are '' and None if that was before protocol version 4.
+        They are '' and None if that was not recorded.
     """
 
     item: T

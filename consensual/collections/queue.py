@@ -109,6 +109,12 @@ def _check_limits(*limits: int | None) -> None:
 class Queue(Generic[T]):
     """A work queue. A job stays in it until a worker has finished it.
 
+        mails = Queue[str]()
+        async with Cluster(url, peers=urls, state=mails, data='data'):
+            await mails.put('ann@example.org')
+            async with mails.take() as address:  # in any process
+                print(address)  # ann@example.org
+
     **A job can be delivered more than once**: a worker may fail after its work, and before the
     cluster knows. Make the work safe to repeat, for example with `Delivery.id`.
 

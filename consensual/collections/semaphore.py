@@ -12,6 +12,11 @@ from consensual.collections.holding import hold
 class Semaphore:
     """A number of permits. Those of a process that has failed come back by themselves.
 
+        permits = Semaphore(3)
+        async with Cluster(url, peers=urls, state=permits, data='data'):
+            async with permits.acquire():
+                print(await permits.free())  # 2
+
     Waiting callers are not served in order, and one that needs many permits may wait for ever. A
     lock has a fair queue.
 

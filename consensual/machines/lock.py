@@ -394,9 +394,6 @@ class Lock:
     Names and owners are str of 1 to 1024 bytes of UTF-8. Invalid parameters raise
     `InvalidParameters` and change nothing. Queries use the time of the latest command.
 
-    Queues and the offset need protocol version 2 to be active, and the commands from `request` on
-    need protocol version 3; see `raft.core.versions`.
-
     prefix: what precedes the names of the commands, if they are a part of another state machine.
     processors, queries: the handlers of the commands and the queries by name. The node calls them.
     """

@@ -28,6 +28,10 @@ T = TypeVar('T')
 class BlockingCluster(BlockingHandle, Generic[S]):
     """A `Cluster` for applications without an event loop. Threads may share it.
 
+        with BlockingCluster(url, peers=urls, state=Counter(), data='data') as cluster:
+            counter = cluster.object()
+            print(counter.add(2))  # 2
+
     url, peers, state, data, token, tls, timeout, heartbeat, verify_every, changes, hold, may_fork,
     client_token, operator_token, bind, peers_dns, expect, remove_after, restore, voter:
         see `Cluster`, also for the errors raised.
@@ -66,7 +70,8 @@ class BlockingCluster(BlockingHandle, Generic[S]):
         quota: float | None = None,
         voter: bool = True,
     ) -> None:
-        self.state = state
+        self.state: S = state
+        """The replicated object. Pass its calls to `run`, or use `object` instead."""
         self._cluster = Cluster(
             url,
             peers=peers,

@@ -28,6 +28,7 @@ from consensual.raft.errors import InvalidAddress, InvalidParameters, StorageFai
 if TYPE_CHECKING:
     from consensual._net.limits import Tokens
     from consensual.objects.backend import NodeBackend
+    from consensual.raft.node import Node
     from consensual.tls import TLS
 
 # The code of a node is imported only when a `Cluster` is created. This halves the time of
@@ -60,8 +61,10 @@ class NodeHandle(Handle, Generic[S]):
 
     def __init__(self, backend: 'NodeBackend', state: S) -> None:
         super().__init__(backend)
-        self.state = state
-        self.node = backend.node
+        self.state: S = state
+        """The replicated object. Await its commands and queries: `await cluster.state.add(2)`."""
+        self.node: Node = backend.node
+        """The Raft node, for `Node.status`, and for `Node.operations` such as backups."""
         self._preparation = backend.preparation
 
     async def ready(self) -> None:
@@ -93,6 +96,10 @@ class NodeHandle(Handle, Generic[S]):
 
 class Cluster(NodeHandle[S]):
     """One node of a cluster that keeps an object the same on all its nodes.
+
+        async with Cluster(url, peers=urls, state=Counter(), data='data') as cluster:
+            await cluster.state.add(2)
+            print(await cluster.state.get())  # 2
 
     Every process runs the same application, with the same list of peers. Only its own URL differs.
     The cluster forms by itself when all of them run; from then on, a majority is enough. A process

@@ -182,7 +182,7 @@ class NotMember(ClusterError):
 class UnknownMember(NotMember, CallerError, LookupError):
     """The node to detach is not a member of the cluster, or the node to lead is not a voter.
 
-    It is also a `NotMember`, because earlier releases raised that error in these cases.
+    It is also a `NotMember`.
     """
 
 
@@ -212,8 +212,7 @@ class AttachFailed(ClusterError):
 class NotInUse(ClusterError, UnknownAction):
     """The command, or a new part of it, cannot be used yet: a member's version does not have it.
 
-    The message names that member. This error is also an `UnknownAction`, because earlier releases
-    raised that error in this case.
+    The message names that member. This error is also an `UnknownAction`.
     """
 
 

@@ -58,12 +58,11 @@ class Context(Struct, frozen=True):
     time: seconds of the cluster's own clock, which never goes backwards. It is not a wall clock.
     changes: the names of the feature flags that all members have agreed on at this entry:
         those from `changes` of `Node.from_url`, and this library's own, such as 'consensual 2'.
-    downtime: the seconds of `time` in which the cluster had no leader, since protocol version 3 is
-        active. Each new leader adds the time since it last knew of a leader.
+    downtime: the seconds of `time` in which the cluster had no leader. Each new leader adds the
+        time since it last knew of a leader.
 
     The methods can be called only by the handler of this command, until it returns. Otherwise they
-    raise `RuntimeError`. They raise `NotInUse` until protocol version 3 is active. What they have
-    done stays, even if the handler raises afterwards.
+    raise `RuntimeError`. What they have done stays, even if the handler raises afterwards.
     """
 
     index: int

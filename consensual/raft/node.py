@@ -83,6 +83,11 @@ Consistency = Literal['linearizable', 'local']
 class Node:
     """One replica of the state machine: a member of a cluster, or a node that can become one.
 
+        sender = http.Sender(url)
+        node = Node.from_url(url, sender=sender, peers=urls, processors={'count': len})
+        async with http.Receiver(node), node:
+            print(await node.execute('count', 'hello'))  # 5
+
     Create it with `from_url`. A command handler (*processor*) is a function of yours that applies
     one kind of command; the command name is the *action*. Methods that "return None or error text"
     return None only when the operation is complete: committed, and applied on this node.
@@ -594,8 +599,8 @@ class Node:
         One command renews all leases of the node. Call this method once for each `async with`.
 
         Raises `LeaseLost` if the lease was not renewed in time, and `InvalidParameters`. Before the
-        body runs, also `NotInUse` until protocol version 3 is active, `Overloaded` if the cluster
-        has 100,000 leases, `NotMember` and `NodeStopped`.
+        body runs, also `Overloaded` if the cluster has 100,000 leases, `NotMember` and
+        `NodeStopped`.
         """
         forbid_in_handler('lease')
         return self._lease_holder.hold(ttl)
@@ -676,8 +681,8 @@ class Node:
         timeout: seconds for which this node may be without a leader. Then the iteration raises
             `NoLeader`, because the last result may be out of date.
 
-        The iteration also raises the errors of `query`, `NotInUse` until protocol version 3 is
-        active, and `TooManyWaiting` if 10,000 calls watch on this node.
+        The iteration also raises the errors of `query`, and `TooManyWaiting` if 10,000 calls watch
+        on this node.
         """
         text = codec.encode(name, parameters)
         return QueryResults(self._client_sessions.next_result, name, text, check_timeout(timeout))
@@ -695,8 +700,8 @@ class Node:
         timeout: seconds; None for no limit, and 0 for one attempt. An attempt that has begun is
             completed, which can take 5 s.
 
-        Raises `TimeoutError` if the command was not applied in time, `NotInUse` until protocol
-        version 3 is active, `TooManyWaiting`, and the errors of `execute` that are not temporary.
+        Raises `TimeoutError` if the command was not applied in time, `TooManyWaiting`, and the
+        errors of `execute` that are not temporary.
         """
         text = codec.encode(action, parameters)
         send = partial(self.execute, action + CONDITIONAL, Raw(text.encode()))

@@ -18,6 +18,10 @@ from consensual.raft import NodeStatus
 class BlockingClient(BlockingHandle):
     """A `Client` for applications without an event loop: its calls block. Threads may share it.
 
+        with BlockingClient(urls) as client:
+            counter = client.object(Counter)  # the class that the nodes run
+            print(counter.add(2))  # 2
+
     seeds: URLs of some nodes of the cluster. One that is reachable is enough.
     token: the client token, if the nodes require one.
     ssl: the `SSLContext` for `https` URLs; see `Client`.

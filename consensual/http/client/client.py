@@ -65,6 +65,10 @@ SHORTEST_ATTEMPT = 1.0
 class Client(Handle):
     """Sends commands and queries to a cluster. Finds the leader, and reconnects when it changes.
 
+        async with Client(urls) as client:
+            counter = client.object(Counter)  # the class that the nodes run
+            print(await counter.add(2))  # 2
+
     seeds: URLs of some nodes of the cluster. One that is reachable is enough.
     token: the client token, if the nodes require one.
     ssl: the `SSLContext` for `https` URLs. It says which certificates to trust, and holds the

@@ -81,7 +81,7 @@ class Operations:
         Raises `InvalidParameters`, `InvalidAddress`, `AlreadyMember`, `NodeUnreachable`,
         `NodeNotEmpty`, `AttachFailed`, `MembershipChangeInProgress`, `NoLeader`, `NotMember`,
         and `OutcomeUnknown` if the change may have started but was not seen completed. For
-        replicas, also `NotInUse` until protocol version 4 is active, and `TooLarge` beyond 64.
+        replicas, also `TooLarge` beyond 64.
         """
         if check_voter(voter):
             await self._change(urls, timeout, is_attaching=True)
@@ -103,8 +103,8 @@ class Operations:
 
         timeout: seconds.
 
-        Raises `InvalidParameters` if no voter would be left, `NotInUse` until protocol version 4 is
-        active, `TooLarge` beyond 64 replicas, and the errors of `detach_nodes`.
+        Raises `InvalidParameters` if no voter would be left, `TooLarge` beyond 64 replicas, and the
+        errors of `detach_nodes`.
         """
         await self._change_replicas('demote', urls, timeout)
 
@@ -209,8 +209,8 @@ class Operations:
 
         timeout: seconds.
 
-        Raises `SnapshotFailed` with the reason why there is none, `SnapshotUnsupported`, `NotInUse`
-        until protocol version 5 is active, `NoLeader`, `NotMember` and `OutcomeUnknown`.
+        Raises `SnapshotFailed` with the reason why there is none, `SnapshotUnsupported`,
+        `NoLeader`, `NotMember` and `OutcomeUnknown`.
         """
         run = await self._running('take_agreed_snapshot')
         await run.snapshot_proposals.take(check_timeout(timeout))

@@ -193,16 +193,15 @@ class MemberReport(Struct, frozen=True):
     verification: the fields of the latest `Verification`, if this member has started it.
     activity: the fields of its `Activity`: running totals, to be compared with an earlier report.
     memory: bytes of memory that its process uses; None if the system does not tell (not Linux).
-    program: its version (protocol version, schema, feature flags); see `core.versions`. None for
-        protocol version 1.
+    program: its version, with schema and feature flags; None if it reports none.
     age: seconds since it was started.
     is_held: it was started with `hold`: a new version is activated only at an operator's request.
     disk_used, disk_free: bytes that its storage uses, and that are free on the same disk; None if
         the storage does not tell.
     memory_limit: bytes of memory that its process may use; None if that is not known.
     problems: see `Node.problems`.
-    keeps_log: its state may lack a write. None before protocol version 5: the problem 'replay'
-        always means that there.
+    keeps_log: its state may lack a write. None if it does not report this; then its problem
+        'replay' means the same.
     agreed_index: the last entry of the latest snapshot that it has stored as agreed, or restored.
     """
 

@@ -65,6 +65,11 @@ class InvariantsBroken(AssertionError):
 class Simulation(Generic[Made]):
     """Simulated cluster: real nodes whose processes, disks, clocks and network are simulated.
 
+        with Simulation(Counter, seed=1) as simulation:
+            n1, n2, n3 = simulation.start_cluster(3)
+            n1.crash()
+            print(n2.call(n2.machine.add(2)).result())  # 2
+
     Time is virtual: it passes only in `run`, in `run_until`, and while a test waits for a call.
     Minutes take milliseconds. The same seed and the same calls give the same run, byte for byte.
     Raft's invariants are checked each time a node has processed events.
