@@ -19,6 +19,9 @@ TREE = re.compile(r'^[│├└ ]*[├└]── ', re.MULTILINE)
 NAME = re.compile(r'(?<!^- )`(@?[\w.]+)(?:\(\))?`', re.MULTILINE)
 """A name in backticks, unless it begins an item of a list of parameters."""
 
+PAGE = re.compile(r'`?\bdocs/([\w/-]+)\.md(#[\w-]+)?`?')
+"""The path of a page of the manual."""
+
 REFERENCE = Path(__file__).parents[1] / 'docs' / 'reference'
 DIRECTIVE = re.compile(r'^::: (\S+)\n((?: .*\n)*)', re.MULTILINE)
 """The path of an object that a page shows, and its options."""
@@ -40,6 +43,7 @@ SETTINGS = {
 
 def to_markdown(text: str) -> str:
     """Return a docstring as Markdown."""
+    text = PAGE.sub(r'[\1](../\1.md\2)', text)
     return '\n\n'.join(map(_format_paragraph, text.split('\n\n')))
 
 
@@ -104,7 +108,9 @@ def _find_entries(package: griffe.Module) -> Iterator[tuple[str, griffe.Object]]
             members = root.all_members if 'inherited_members' in options else root.members
             for name, member in members.items():
                 is_imported = member.is_alias and not member.inherited
-                if not is_imported and not name.startswith('_') and member.docstring:
+                if name.startswith('_') or (is_imported and not member.is_exported):
+                    continue
+                if member.docstring is not None and not member.is_module:
                     yield f'{path}.{name}', _resolve(member)
 
 
