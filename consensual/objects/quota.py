@@ -50,7 +50,7 @@ def estimate_size(part: object, /, **values: object) -> int:
     The estimate is the length of the JSON text, plus a constant for each value inside of it: 72
     bytes for a dict or record, 24 for a list or string, and 8 for any other. A string that is not
     ASCII adds a byte for each character, or 2 if one is above U+FFFF. The result is 0 outside of a
-    cluster, and until protocol version 4 is active.
+    cluster.
 
     values: each has the name and the type of an attribute, as in `estimate_size(self, log=[line])`.
     """
@@ -81,8 +81,8 @@ def within_quota(part: object, /) -> bool:
 def quota_of(part: object, /) -> 'SharedQuota | None':
     """Return the quota of a part with a `QuotaUsage`, for rules beyond that of `within_quota`.
 
-    Use it in a condition or command, and do not store it. The result is None without a limit,
-    outside of a cluster, and until protocol version 5 is active.
+    Use it in a condition or command, and do not store it. The result is None without a limit, and
+    outside of a cluster.
     """
     place = ReplicatedPart.find(part)
     if place is None or place.quota is None:
