@@ -1,4 +1,4 @@
-"""The transport over Redis of docs/guides/transport.md passes the suite, with a real server."""
+"""The transport of docs/reference/redis-transport.md passes the suite, with a real server."""
 
 import asyncio
 import importlib
@@ -59,7 +59,7 @@ class Server:
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a folder with the programs of the page."""
     folder: Path = tmp_path_factory.mktemp('redis')
-    page = (ROOT / 'docs' / 'guides' / 'transport.md').read_text(encoding='utf-8')
+    page = (ROOT / 'docs' / 'reference' / 'redis-transport.md').read_text(encoding='utf-8')
     for language, block in blocks(page):
         if language == 'python':
             write_file(block, folder)

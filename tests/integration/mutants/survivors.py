@@ -96,21 +96,6 @@ HARMLESS = (
         ),
     ),
     Mutant(
-        'counts_acknowledgements_of_an_earlier_term',
-        Edit(
-            'core/replication.py',
-            '    if not isinstance(leader, Leader) or request.term != state.current_term:',
-            '    if not isinstance(leader, Leader):',
-        ),
-        'a request times out after an election timeout; a node can lead twice in that time only by '
-        'two transfers, which lose no entry',
-        300,
-        killed_by=(
-            'tests/unit/raft/core/test_late_replies.py',
-            'test_reply_to_a_request_of_an_earlier_term_is_ignored',
-        ),
-    ),
-    Mutant(
         'accepts_a_second_change_during_a_change',
         Edit(
             'core/membership.py',
@@ -227,6 +212,21 @@ OUT_OF_REACH = (
         killed_by=(
             'tests/unit/raft/node/test_client_sessions.py',
             'test_concurrent_copies_of_a_command_get_the_same_result',
+        ),
+    ),
+    Mutant(
+        'counts_acknowledgements_of_an_earlier_term',
+        Edit(
+            'core/replication.py',
+            '    if not isinstance(leader, Leader) or request.term != state.current_term:',
+            '    if not isinstance(leader, Leader):',
+        ),
+        'a reply is awaited for nine election timeouts; while it is on its way, its leader must be '
+        'deposed, lose the acknowledged entries, and be elected again',
+        300,
+        killed_by=(
+            'tests/unit/raft/core/test_late_replies.py',
+            'test_reply_to_a_request_of_an_earlier_term_is_ignored',
         ),
     ),
     *RARE,

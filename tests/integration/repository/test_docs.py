@@ -16,6 +16,7 @@ from tests.support.pages import BLOCK, ROOT, follow, fragment, processes_ended, 
 DOCS = ROOT / 'docs'
 TUTORIAL = DOCS / 'tutorial' / 'testing.md'
 SIMULATOR = DOCS / 'guides' / 'simulation.md'
+INVARIANTS = DOCS / 'reference' / 'invariants.md'
 TESTED_ELSEWHERE = 'reference/sqlite.md'
 """Its commands need the file of a stopped node. See `tests/unit/cli/test_storage.py`."""
 
@@ -59,9 +60,10 @@ def test_installed_packages_are_requirements_of_the_tests() -> None:
     assert set(' '.join(lines[1:]).split()) <= set(required)
 
 
-def test_page_on_the_simulator_names_all_invariants() -> None:
+def test_pages_on_the_simulator_name_all_invariants() -> None:
     """The names are those that a failure shows."""
-    named = set(re.findall(r'`([a-z]+(?:_[a-z]+)+)`', SIMULATOR.read_text(encoding='utf-8')))
+    text = SIMULATOR.read_text(encoding='utf-8') + INVARIANTS.read_text(encoding='utf-8')
+    named = set(re.findall(r'`([a-z]+(?:_[a-z]+)+)`', text))
     checked = (*raft_invariants.AFTER_EVERY_TURN, *command_invariants.AFTER_EVERY_COMMAND)
     assert [check.__name__ for check in checked if check.__name__ not in named] == []
     package = ROOT / 'consensual' / 'testing'
