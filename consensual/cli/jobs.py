@@ -25,7 +25,7 @@ from consensual.cli.rest_client import (
     RestClient,
     add_options,
 )
-from consensual.cli.terminal import printable, progress
+from consensual.cli.terminal import printable, printable_json, progress
 from consensual.cli.text_input import number_argument
 from consensual.raft.overview import Overview
 
@@ -55,7 +55,8 @@ def add_to(commands: Any) -> None:
         help='list work queues and their jobs; retry, drop or cancel jobs',
         description='Without an action, list the work queues with their numbers of jobs.\n\n'
         'A job is ready (it waits for a worker), delayed (it waits for its time), taken\n'
-        '(a worker runs it) or failed (it gets no further attempt). For example:\n\n'
+        '(a worker runs it) or failed (it gets no further attempt). Its age is the time\n'
+        'since it became ready, or since its last attempt failed. For example:\n\n'
         '  consensual jobs list --queue mails --state failed\n'
         '  consensual jobs show --queue mails 17\n'
         '  consensual jobs retry --queue mails --all',
@@ -95,7 +96,8 @@ def add_to(commands: Any) -> None:
         parser = _add_action(actions, name, text, run)
         which = parser.add_mutually_exclusive_group(required=True)
         which.add_argument('id', nargs='?', type=job_id, default=None, metavar='ID', help='one job')
-        which.add_argument('--all', action='store_true', default=False, help='all such jobs')
+        every = 'all ready and delayed jobs; see --state' if run is cancel else 'all failed jobs'
+        which.add_argument('--all', action='store_true', default=False, help=every)
         parser.add_argument(
             '--yes',
             action='store_true',
@@ -166,7 +168,7 @@ class _Queue:
         if not page['jobs'] or page['jobs'][0]['id'] != number:
             raise RequestError(
                 f'the queue {self.name!r} has no job {number}: it is done, was cancelled or '
-                'dropped, or never existed',
+                'dropped, or belongs to another --queue',
                 FAILED,
             )
         return self._with_ages(page['jobs'][0])
@@ -292,7 +294,7 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
         'attempts': job['attempts'],
         'priority': job['priority'],
         'key': '-' if job['key'] is None else job['key'],
-        'item': json.dumps(job['item'], ensure_ascii=False),
+        'item': printable_json(json.dumps(job['item'], ensure_ascii=False), 'utf-8'),
         'last error': job['error'] or '-',
     }
     _print_table([*fields.items()])

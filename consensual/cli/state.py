@@ -27,8 +27,8 @@ def add_to(commands: Any) -> None:
     parser = commands.add_parser(
         'state',
         help='print the state of the cluster, or of a backup, as JSON',
-        description='Print the attributes of the replicated object as JSON, in the form that\n'
-        'migrate_backup converts. For another state machine, print its snapshot.\n'
+        description='Print the attributes of the replicated object as JSON, as they are stored.\n'
+        'For another state machine, print its snapshot.\n'
         'A cluster sends a whole backup for that, so this needs the same token as\n'
         '`consensual backup`. To look at a large state repeatedly, use --backup.',
     )
@@ -37,7 +37,8 @@ def add_to(commands: Any) -> None:
         'attribute',
         metavar='ATTRIBUTE',
         nargs='?',
-        help='print only this attribute. Dots lead into it, as in parcels.failed',
+        help='print only this attribute. Dots lead into it, as in parcels.failed. The error '
+        'for an unknown name lists the known ones',
     )
     choice.add_argument('--timers', action='store_true', help='print the waiting timers instead')
     parser.add_argument(

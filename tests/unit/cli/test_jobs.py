@@ -78,6 +78,7 @@ async def test_control_characters_stay_text_and_one_job_is_shown_whole(serve):
     assert [each.count('\n') for each in outputs] == [2, 8, 1, 1]
     assert ''.join(outputs).replace('\n', '').isprintable()
     assert [each.count('end') for each in outputs] == [0, 3, 3, 3]
+    assert json.loads(re.search('item +(.*)', outputs[1])[1]) == text
     job = json.loads(outputs[-1])
     assert (job['item'], job['key'], job['error']) == (text, text, f'FailJob: {text}')
 
