@@ -199,5 +199,5 @@ if __name__ == '__main__':
     # A simulation creates many objects, but few reference cycles for the garbage collector to free.
     # With fewer collections, a simulation takes 0.83 times as long.
     gc.set_threshold(200_000, 50, 1_000)
-    logging.disable(logging.WARNING)  # with --clients, callers warn of each lost lease
+    logging.disable(logging.ERROR)  # with --clients, callers log each lost lease and failed job
     sys.exit(main())

@@ -22,6 +22,7 @@ ACCEPTED = tomllib.loads(Path(__file__).with_name('accepted.toml').read_text('ut
 
 FOLDERS = (
     'collections',
+    'handles',
     'http',
     'machines',
     'objects',
