@@ -111,7 +111,7 @@ def pop_ready(queue: 'Queue[T]') -> tuple[int, Job[T]]:
 
 
 def fail(queue: 'Queue[T]', number: int, outcome: Outcome) -> None:
-    """Plan the next attempt of a job, or move it to the failed ones."""
+    """Plan the next attempt of a job, or move it to the failed ones. Its claim has counted it."""
     job = queue.jobs[number]
     if has_ledger():
         _note_failure(queue, number, outcome)

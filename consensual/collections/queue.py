@@ -31,9 +31,10 @@ This class has the settings, the stored fields and the calls. The rest is in the
     waiting      `wait`, in the caller's process
     worker       `work` and `take`, in the caller's process
 
-For example, a handler raises. `worker.attempts` makes an `Outcome` of the exception, and
-`worker.sources` sends it to `consensual_exchange`. On each node, `deliveries.settle` takes the job
-from its lease, and `lifecycle.fail` delays it or moves it to the failed ones.
+For example, a handler raises. `worker.attempts` catches the exception, `worker.outcomes` makes an
+`Outcome` of it, and `worker.sources` sends that to `consensual_report`. On each node,
+`deliveries.settle` takes the job from its lease, and `lifecycle.fail` delays it or moves it to the
+failed ones.
 
 Applications have subclasses, which may have any name that a release adds. So the library never
 calls a public method that came after protocol version 3. Its own begin with `consensual_`.
@@ -122,7 +123,8 @@ class Queue(Generic[T]):
 
     max_size: `put` waits while the queue has this many jobs, apart from failed ones.
     max_attempts: a job that was delivered this often is moved to the failed ones. None: never.
-    retry_delay: the least seconds between two attempts of a job.
+        A worker's `Retry.attempts` replaces it.
+    retry_delay: the least seconds between two attempts of a job, unless `RetryJob` names others.
     """
 
     max_size: int | None = None

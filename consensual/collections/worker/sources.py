@@ -87,7 +87,7 @@ class ExchangeSource(JobSource[T]):
     The slots that are done in the same iteration of the event loop share one exchange.
 
     worker_id: the worker's first lease. By it, the queue knows which leases belong together.
-    shares_outcomes: results and failures share it, too. That needs protocol version 5.
+    shares_outcomes: results and failures are batched, too. That needs protocol version 5.
     """
 
     reuses_leases = True

@@ -13,10 +13,11 @@ Example: the leader A dies while it has command 7 of session 10.
    with `may_have_been_applied`, and puts it back at the front of the queue. If A only falls silent,
    the same happens when the tracker has found another node.
 2. The tracker connects to B, and calls that method again. `_flush` sends the command, still as
-   number 7 of session 10. B keeps it until it knows a leader, and passes it on. If that leader is
-   C, the tracker moves there, and a call without a response is sent once more.
+   `sequence` 7 of session 10. B keeps it until it knows a leader, and passes it on
+   (`raft.driver.requests.clients`). If that leader is C, the tracker moves there, and a call
+   without a response is sent once more.
 3. The log may now have several copies. Nodes apply the first, and give its stored outcome for the
-   others (thesis §6.3; `raft.core.sessions`). So the caller gets the result of the only run.
+   others (thesis §6.3; `raft.driver.apply.entries`). So the caller gets the result of the only run.
 4. After a temporary error, `_handle_error` submits the call again. At its deadline, `_expire` ends
    it. Because of the mark, `_fail` then reports `OutcomeUnknown`, and never "not applied".
 

@@ -12,15 +12,19 @@ The way of one value, in `await calendar.add(day)`, where `day` is 9:00 in Berli
 
        {"$exact":true,"day":"2026-03-28T09:00:00+01:00[Europe/Berlin]"}
 
-3. The node that gets the call reads it as a *new* text, in `Arguments.check`. It refuses a zone
-   that it does not know, or a wrong offset. `Arguments.complete` then makes the text for the log.
+3. The node that gets the call reads it as a *new* text, in `Arguments.check`, which
+   `Method.validate` calls. It refuses a zone that it does not know, or a wrong offset.
+   `Arguments.complete` then makes the text for the log.
    `objects.machine.MethodMachine` connects this step and the next one to the node.
 4. Each node applies the entry. `Arguments.restore` reads it as a *stored* text, under the `rules`
-   of the protocol version at that index. msgspec rejects the mark, so `Moment.parse` makes the
-   `datetime`, and `add` runs.
+   of the protocol version at that index; a text with the flag is read alike in all versions.
+   msgspec rejects the mark, so `Moment.parse` makes the `datetime`, and `add` runs. It goes by the
+   zone, not by the offset, so all nodes need the same time zone data.
 5. If `add` returns the date, it goes back by `Copier.write_result` and `Copier.read_result`. Only a
    caller that has sent the flag gets the zone; others get the offset.
 6. If `add` keeps the date, `capture.StateCopier` writes it to snapshots, with the same mark.
+
+Only the offset is kept if the zone has no portable key, or before protocol version 4.
 
 The modules:
 

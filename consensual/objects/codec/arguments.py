@@ -6,7 +6,7 @@ A caller with typed methods may put `"$exact":true` before the arguments. That s
 - The caller reads marks, such as time zones, in the result. Other callers get none.
 
 The flag stays in the log entry, so all nodes store the same result for a retry. It is left out
-where it would change nothing. Until protocol version 4 is active, the sending node removes it and
+where it would change nothing. Until protocol version 4 is active, the called node removes it and
 all marks.
 """
 
