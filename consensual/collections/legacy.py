@@ -18,6 +18,15 @@ def has_ledger() -> bool:
     return context().protocol_version >= 4
 
 
+def stores_itself(queue: 'Queue[T]') -> bool:
+    """Return whether snapshots may lack the fields of protocol version 5, by a user's `snapshot`.
+
+    Such a queue keeps the rules of version 4. The active schema does not describe it as a part, so
+    all its estimates are 0. The class cannot tell: it may differ from node to node.
+    """
+    return queue.consensual_tallies is None and not estimate_size(queue, last_id=0)
+
+
 # The quota of protocol version 4 has no reserve, and only an empty queue corrects its size.
 
 

@@ -6,7 +6,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from consensual import estimate_size
-from consensual.collections import room
+from consensual.collections import legacy, room
 from consensual.collections.jobs import Job, Ledger, Results
 
 if TYPE_CHECKING:
@@ -70,7 +70,10 @@ def count_anew(queue: 'Queue[T]') -> None:
     for number, kept in queue.consensual_ledger.kept.items():
         alone = {number: replace(kept, size=0)}
         kept.size = estimate_size(queue, consensual_ledger=Ledger(kept=alone))
+    stores_itself = legacy.stores_itself(queue)
     room.recount(queue)
+    if stores_itself:
+        queue.consensual_tallies = None
 
 
 def _estimate(queue: 'Queue[T]', number: int, job: Job[T]) -> int:

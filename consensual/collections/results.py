@@ -44,7 +44,7 @@ def find(queue: 'Queue[T]', number: int) -> Kept | None:
 def keep(queue: 'Queue[T]', number: int, status: JobStatus, seconds: float) -> None:
     """Keep the last status of a job."""
     now = context()
-    if now.protocol_version < 5:
+    if now.protocol_version < 5 or legacy.stores_itself(queue):
         legacy.keep(queue, number, status, seconds)
         return
     _store(queue, number, Kept(status, now.time + seconds))
@@ -52,7 +52,7 @@ def keep(queue: 'Queue[T]', number: int, status: JobStatus, seconds: float) -> N
 
 def attach(queue: 'Queue[T]', number: int, result: object) -> None:
     """Add the result of a handler to a status that the present command has kept without it."""
-    if context().protocol_version < 5:
+    if context().protocol_version < 5 or legacy.stores_itself(queue):
         legacy.attach(queue, number, result)
         return
     kept = queue.consensual_results.kept.get(number)

@@ -67,7 +67,7 @@ def can_put(queue: 'Queue[T]') -> bool:
 
 def admit(queue: 'Queue[T]', now: Context) -> None:
     """Raise `QuotaExceeded` unless the present command may add a job. Correct drifted sums."""
-    if now.protocol_version < 5:
+    if now.protocol_version < 5 or legacy.stores_itself(queue):
         legacy.admit(queue)
         return
     drift = _find_drift(queue)
