@@ -174,6 +174,11 @@ class Notes:
     losses: int = 0
     refusals: int = 0
 
+    @property
+    def is_from_put(self) -> bool:
+        """Whether the job has had notes from its start."""
+        return self.key is not None or self.keep > 0
+
 
 @dataclass(slots=True)
 class Holder:
@@ -248,10 +253,14 @@ class Tally:
 
 @dataclass(slots=True)
 class Tallies:
-    """The tallies of `Queue.jobs` and `Queue.failed`."""
+    """The tallies of `Queue.jobs` and `Queue.failed`.
+
+    errors: the bytes in both that failed attempts have added.
+    """
 
     jobs: Tally
     failed: Tally
+    errors: int = 0
 
 
 @dataclass

@@ -43,9 +43,9 @@ def add(
     job.size += size
     room.count(queue, job)
     if keep:
-        open_notes(queue, number).keep = keep
+        _open_counted_notes(queue, number).keep = keep
     if key is not None:
-        open_notes(queue, number).key = key
+        _open_counted_notes(queue, number).key = key
         queue.consensual_ledger.keys[key] = number
         room.charge(queue, job, 2 * len(key.encode()))
     return number
@@ -130,10 +130,15 @@ def fail(queue: 'Queue[T]', number: int, outcome: Outcome) -> None:
 
 def _note_failure(queue: 'Queue[T]', number: int, outcome: Outcome) -> None:
     notes = open_notes(queue, number)
+    now = context()
     growth = len(outcome.error.encode()) - len(notes.error.encode())
+    are_counted = now.protocol_version < 5 or notes.is_from_put or notes.failed_at is not None
+    if not are_counted:
+        growth += room.NOTES_SIZE
     room.charge(queue, queue.jobs[number], growth)
+    room.count_errors(queue, growth)
     notes.error = outcome.error
-    notes.failed_at = context().time
+    notes.failed_at = now.time
     notes.retry = outcome.retry
 
 
@@ -167,8 +172,7 @@ def postpone(queue: 'Queue[T]', number: int, failure: Outcome) -> None:
         fail(queue, number, failure)
         return
     queue.jobs[number].attempts -= 1
-    # The job must not grow, or a postponed backlog would use up the reserve that it waits for.
-    notes = queue.consensual_ledger.notes.setdefault(number, Notes())
+    notes = open_notes(queue, number)
     notes.refusals += 1
     offer_again(queue, number, max(queue.retry_delay, POSTPONE.delay_after(notes.refusals, number)))
 
@@ -212,6 +216,8 @@ def remove(
     if number not in ledger.notes:
         return
     notes = ledger.notes.pop(number)
+    if notes.failed_at is not None:
+        room.count_errors(queue, -room.size_of_error(notes))
     _free_key(queue, notes.key)
     if notes.keep > 0:
         status = JobStatus(state, job.attempts, notes.error, result)
@@ -252,6 +258,7 @@ def drop_failed(queue: 'Queue[T]', number: int) -> bool:
     if job is None:
         return False
     room.uncount(queue, job, is_failed=True)
+    room.count_errors(queue, -room.size_of_error(read_notes(queue, number)))
     queue.consensual_ledger.notes.pop(number, None)
     return True
 
@@ -265,7 +272,16 @@ def read_notes(queue: 'Queue[T]', number: int) -> Notes:
 
 
 def open_notes(queue: 'Queue[T]', number: int) -> Notes:
-    """Return the notes of one of `Queue.jobs`, to change them."""
+    """Return the notes of one of `Queue.jobs`, to change them.
+
+    New ones count only after a failure, or a delayed backlog would use up the reserve.
+    """
+    if context().protocol_version < 5:
+        return _open_counted_notes(queue, number)
+    return queue.consensual_ledger.notes.setdefault(number, Notes())
+
+
+def _open_counted_notes(queue: 'Queue[T]', number: int) -> Notes:
     notes = queue.consensual_ledger.notes
     if number not in notes:
         notes[number] = Notes()

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from consensual import estimate_size
 from consensual.collections import legacy, room
 from consensual.collections.jobs import Job, Ledger, Results
+from consensual.collections.lifecycle import read_notes
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
@@ -79,10 +80,11 @@ def count_anew(queue: 'Queue[T]') -> None:
 def _estimate(queue: 'Queue[T]', number: int, job: Job[T]) -> int:
     """Return what the steps in `lifecycle` would have charged for a job."""
     size = estimate_size(queue, jobs={number: Job(job.item, job.priority)})
-    if number in queue.delayed:
+    notes = read_notes(queue, number)
+    is_delayed_by_put = number in queue.delayed and not job.attempts and not notes.refusals
+    if is_delayed_by_put:
         size += room.TIMER_SIZE
-    notes = queue.consensual_ledger.notes.get(number)
-    if notes is not None:
+    if notes.is_from_put:
         key = notes.key or ''
-        size += room.NOTES_SIZE + 2 * len(key.encode()) + len(notes.error.encode())
-    return size
+        size += room.NOTES_SIZE + 2 * len(key.encode())
+    return size + room.size_of_error(notes)

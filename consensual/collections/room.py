@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from consensual import Context, SharedQuota, quota_of
 from consensual.collections import legacy
-from consensual.collections.jobs import Job, Tallies, Tally
+from consensual.collections.jobs import Job, Notes, Tallies, Tally
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
@@ -94,14 +94,15 @@ def _find_objection(queue: 'Queue[T]', quota: SharedQuota, *, is_direct: bool) -
     reserve = quota.limit * RESERVE
     share = reserve / len(queues)
     if own['jobs'] < share:
-        is_reserve_left = total.total() - total['results'] < quota.limit + reserve
-        if is_reserve_left:
+        excess = total.total() - total['results'] - quota.limit
+        if excess < reserve:
             return None
         # Now only the share bounds the memory. Failed jobs would evade that, and so would `direct`,
         # whose command may go on to add to any other part.
         if own['jobs'] + own['failed'] >= share:
             return f'{ADVICE["failed"]} {MORE_MEMORY}'
-        if not is_direct:
+        # Errors grow without a producer, and only the work on their jobs frees them.
+        if not is_direct or excess - sum(map(_measure_errors, queues)) < reserve:
             return None
     largest = max(ADVICE, key=lambda content: total[content])
     return f'{ADVICE[largest]} {MORE_MEMORY}'
@@ -144,6 +145,19 @@ def charge(queue: 'Queue[T]', job: Job[T], size: int) -> None:
     queue.consensual_size += size
 
 
+def size_of_error(notes: Notes) -> int:
+    """Return the bytes that failed attempts have added to a job."""
+    if notes.failed_at is None:
+        return 0
+    return len(notes.error.encode()) + (0 if notes.is_from_put else NOTES_SIZE)
+
+
+def count_errors(queue: 'Queue[T]', growth: int) -> None:
+    """Record that `size_of_error` has changed for a job, or that the job has left."""
+    if queue.consensual_tallies is not None:
+        queue.consensual_tallies.errors += growth
+
+
 # Drift.
 
 
@@ -165,8 +179,24 @@ def _measure(queue: 'Queue[T]') -> dict[Content, int]:
     return {'jobs': tallies.jobs.size, 'failed': tallies.failed.size, 'results': results}
 
 
+def _measure_errors(queue: 'Queue[T]') -> int:
+    """Like `_measure`, for the bytes that failed attempts have added."""
+    tallies = queue.consensual_tallies
+    if tallies is None or _find_drift(queue):
+        return _add_up_errors(queue)
+    return tallies.errors
+
+
+def _add_up_errors(queue: 'Queue[T]') -> int:
+    return sum(
+        size_of_error(notes)
+        for number, notes in queue.consensual_ledger.notes.items()
+        if number in queue.jobs or number in queue.failed
+    )
+
+
 def _add_up(queue: 'Queue[T]') -> tuple[Tallies, int]:
-    """Return new tallies, and the bytes of the kept results."""
+    """Return new tallies without `errors`, and the bytes of the kept results."""
     kept = chain(queue.consensual_results.kept.values(), queue.consensual_ledger.kept.values())
     return Tallies(Tally.of(queue.jobs), Tally.of(queue.failed)), sum(map(attrgetter('size'), kept))
 
@@ -184,6 +214,7 @@ def recount(queue: 'Queue[T]') -> None:
     size = tallies.jobs.size + tallies.failed.size + results
     if size != queue.consensual_size:
         forget_removed(queue)
+    tallies.errors = _add_up_errors(queue)
     queue.consensual_tallies = tallies
     queue.consensual_size = size
 

@@ -103,7 +103,7 @@ NAMES: dict[int, dict[str, str]] = {
         'JobPage': 'jobs next_after',
         'Summary': 'sizes last_id has_own_cancel',
         'Tally': 'count size unsized',
-        'Tallies': 'jobs failed',
+        'Tallies': 'jobs failed errors',
         'Results': 'kept by_age by_expiry timer_at dropped dropped_at',
         'Queue': (
             'consensual_results consensual_tallies consensual_expire_results consensual_postpone '

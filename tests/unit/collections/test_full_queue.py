@@ -169,6 +169,24 @@ async def test_direct_is_never_refused_halfway_and_ends_with_the_reserve(is_orde
         assert await shop.mails.put('') == 3
 
 
+@pytest.mark.parametrize('length', [0, 900])
+@in_virtual_time
+async def test_errors_of_a_backlog_do_not_take_the_reserve_from_direct(length):
+    async def ship(_):
+        if current_delivery().attempt == 1:
+            raise OSError('x' * length)
+        await shop.mail('')
+
+    async with open_shop() as (shop, _):
+        count = await fill(shop.orders, 1200)
+        async with working(shop.orders, ship, retry=Retry(1)), working(shop.mails, echo):
+            await asyncio.sleep(10)
+        assert (await shop.orders.sizes(), shop.mails.last_id) == (EMPTY, count)
+        await shop.orders.put('x' * (QUOTA + 2 * SHARE))
+        with pytest.raises(QuotaExceeded):  # the errors have left with their jobs
+            await shop.mail_and_add('', is_order=True)
+
+
 @in_virtual_time
 async def test_failed_jobs_cannot_pile_up_through_the_reserve():
     async with open_shop() as (shop, _), working(shop.orders, give_up):

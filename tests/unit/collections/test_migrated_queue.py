@@ -4,7 +4,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from consensual.collections import Queue, QueueSizes
+from consensual import QuotaExceeded
+from consensual.collections import Queue, QueueSizes, Retry
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
 from tests.unit.objects.migrating import back_up, migrate, restored, start
@@ -90,6 +91,19 @@ async def test_size_is_that_of_a_queue_that_always_had_the_new_items(tmp_path):
         queue = cluster.state.office.outbox
         await fill(cluster, queue, lease, lambda text: [text])
         assert migrated.consensual_tallies == queue.consensual_tallies
+
+
+@pytest.mark.more
+@pytest.mark.parametrize('error', [OSError, QuotaExceeded])
+async def test_job_that_waits_for_another_attempt_keeps_its_size(tmp_path, error):
+    async with start(Old()) as cluster:
+        queue = cluster.state.mails
+        await queue.put('')
+        with pytest.raises(error):
+            async with queue.take(retry=Retry()):
+                raise error('no room')
+        await back_up(cluster, tmp_path)
+    assert migrate(tmp_path, Old()).mails.consensual_tallies == queue.consensual_tallies
 
 
 @pytest.mark.more
