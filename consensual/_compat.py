@@ -194,7 +194,8 @@ def _add_old_attributes(kind: Any, names: Mapping[str, str]) -> None:
 
     def rename_implemented(subclass: Any, /, **options: Any) -> None:
         super(kind, subclass).__init_subclass__(**options)
-        name, own = HOOKS[kind.__name__], vars(subclass)
+        name = HOOKS[kind.__name__]
+        own = vars(subclass)
         if name in own and names[name] not in own:
             _warn(f'{kind.__name__}.{name}', names[name], 3)
             setattr(subclass, names[name], own[name])

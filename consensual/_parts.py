@@ -49,7 +49,8 @@ def find_parts(type_: Any) -> dict[str, Any]:
 
 def is_part(type_: Any) -> bool:
     """Return whether a class has decorated methods, or an annotated attribute that is a part."""
-    waiting, seen = [type_], set[type]()
+    waiting = [type_]
+    seen = set[type]()
     while waiting:
         cls = class_of(each := waiting.pop())
         if isinstance(cls, type) and cls not in seen and cls not in (Union, UnionType):
@@ -151,7 +152,8 @@ def is_generic(annotation: Any) -> bool:
 
 def find_lease_handler(annotation: Any) -> str:
     """Return the name of a method with `on_lease_end` in any class in a type, or ''."""
-    waiting, seen = [annotation], set[type]()
+    waiting = [annotation]
+    seen = set[type]()
     while waiting:
         waiting += get_args(each := waiting.pop())
         if isinstance(cls := class_of(each), type) and cls not in {*seen, Union, UnionType}:

@@ -87,7 +87,8 @@ class Reloading:
         self._error = ''
         if (contents := self._read()) != self._loaded:
             try:
-                self._context, self._loaded = self._make(), contents
+                self._context = self._make()
+                self._loaded = contents
             except InvalidParameters as error:
                 self._error = str(error)
         return self._context
@@ -133,7 +134,8 @@ class Reloading:
 
 def _try_handshake(tls: TLS, host: str | None) -> str:
     """Return why two nodes with these files cannot connect; '' if they can. Uses no network."""
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     try:
         # Without a CA file, we do not know whom the callers trust. So any issuer passes.
         outgoing = client_context(tls.certificate, tls.key, tls.authority or tls.certificate)
@@ -186,7 +188,8 @@ def _certificates_in(pem: bytes) -> list[_Certificate]:
 
 def _split_der(data: bytes) -> list[bytes]:
     """Return the contents of consecutive DER values, each of which has a tag and a length first."""
-    values, position = [], 0
+    values = []
+    position = 0
     while position < len(data):
         length, position = data[position + 1], position + 2
         if length >= 0x80:  # the other bits say how many bytes the length has

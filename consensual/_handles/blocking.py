@@ -48,7 +48,8 @@ class BlockingHandle:
     """Uses a cluster without an event loop: through `handle`, which runs on that of `thread`."""
 
     def __init__(self, handle: Handle, thread: LoopThread) -> None:
-        self.__handle, self.__thread = handle, thread
+        self.__handle = handle
+        self.__thread = thread
         self.__caller, self.__locks = handle._method_caller, handle._lock_service  # noqa: SLF001 - its twin
 
     def object(self, type_: type) -> Any:
@@ -248,7 +249,9 @@ class BlockingBlock(ContextDecorator, AbstractContextManager[Result]):
         passes_errors: bool = False,
     ) -> None:
         self._passes_errors = passes_errors
-        self._thread, self._open_lock, self._ttl = thread, open_lock, ttl
+        self._thread = thread
+        self._open_lock = open_lock
+        self._ttl = ttl
         # The statements whose bodies run, oldest first, with the ids of their threads.
         self._inside: dict[_Statement, int] = {}
 
@@ -345,7 +348,8 @@ class _Statement:
         self.failure: Exception = _BodyFailed()
         self.holdings: tuple[Holding, ...] = ()
         self._lock = ref(lock)
-        self._open_lock, self._ttl = open_lock, ttl
+        self._open_lock = open_lock
+        self._ttl = ttl
         self._is_over = Event()
         self._acquiring: Task[Any] | None = None  # the task of `run`, until it has the lock
 

@@ -87,7 +87,10 @@ class JobPlan(Generic[Result]):
         self.name = name
         self.results: list[Result] = []
         self.pause = FIRST_PAUSE / 2
-        self._locks, self._every, self._ttl, self._clock = locks, every, ttl, clock
+        self._locks = locks
+        self._every = every
+        self._ttl = ttl
+        self._clock = clock
         self._started_at: float | None = None  # of the latest run of this turn
 
     @contextmanager
@@ -144,7 +147,9 @@ class JobTask(Generic[Result]):
         token: int,
         grace: float,
     ) -> None:
-        self._plan, self._job, self._token = plan, job, token
+        self._plan = plan
+        self._job = job
+        self._token = token
         self._error: BaseException | None = None
         self._end = _TaskEnd(
             create_task(self._run()), plan.name, grace, partial(plan.is_lost, token)

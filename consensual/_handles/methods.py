@@ -114,7 +114,8 @@ class MethodCaller:
     """Carries out the calls of decorated methods, for each kind of handle."""
 
     def __init__(self, handle: ClusterHandle, backend: Backend) -> None:
-        self.handle, self.backend = handle, backend
+        self.handle = handle
+        self.backend = backend
         # Those that were looked up on proxies, by the name of their command or query.
         self.methods: dict[str, DecoratedMethod] = {}
 
@@ -188,7 +189,8 @@ def target_of(function: object, usage: str) -> Target:
     """
     if isinstance(function, Target):
         return function
-    method, instance = getattr(function, MARK, None), getattr(function, '__self__', None)
+    method = getattr(function, MARK, None)
+    instance = getattr(function, '__self__', None)
     if method is None or instance is None:
         raise TypeError(
             f'{function!r:.200} is not a command or query of the object: pass the method itself, '
@@ -227,7 +229,8 @@ class _Results:
     """The converted results of a watch. Between two of them, nothing has to be closed."""
 
     def __init__(self, results: AsyncIterator[Any], method: DecoratedMethod) -> None:
-        self._results, self._method = results, method
+        self._results = results
+        self._method = method
 
     def __aiter__(self) -> '_Results':
         return self

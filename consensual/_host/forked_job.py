@@ -104,7 +104,8 @@ class ForkedJob:
         # A slow import, so it comes late. It must precede the fork: the child's storage needs it.
         from ctypes import CDLL  # noqa: PLC0415
 
-        set_process_option, parent = CDLL(None).prctl, os.getpid()
+        set_process_option = CDLL(None).prctl
+        parent = os.getpid()
 
         def end_with_parent() -> None:
             set_process_option(END_WITH_PARENT, signal.SIGKILL)

@@ -80,7 +80,8 @@ def make_safe(record: logging.LogRecord) -> bool:
     except Exception:  # noqa: BLE001 - the arguments do not fit the format; the handler reports it
         return True
     if len(text) > MESSAGE_LIMIT or not text.isprintable():
-        record.msg, record.args = escape(shorten(text, MESSAGE_LIMIT)), ()
+        record.msg = escape(shorten(text, MESSAGE_LIMIT))
+        record.args = ()
     if record.exc_info and not record.exc_text:
         trace = shorten(logging.Formatter().formatException(record.exc_info), TRACEBACK_LIMIT)
         lines = [escape(line) for line in trace.split('\n')]

@@ -108,7 +108,8 @@ class OpenCalls(dict[AnyCall, float]):
         self._timer.set(None)
 
     def _expire(self) -> None:
-        now, paused = self._loop.time(), self._paused_time()
+        now = self._loop.time()
+        paused = self._paused_time()
         for call in list(self):
             if self.get(call, inf) < paused:  # `on_expiry` may have removed other calls, too
                 call.deadline += paused - self[call]

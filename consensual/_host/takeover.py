@@ -31,7 +31,8 @@ async def take_over(
     Raises other errors at once, and an "in use" error once `TAKEOVER_TIMEOUT` has passed.
     """
     loop = get_running_loop()
-    deadline, has_logged = loop.time() + TAKEOVER_TIMEOUT, False
+    deadline = loop.time() + TAKEOVER_TIMEOUT
+    has_logged = False
     while True:
         try:
             return await attempt()

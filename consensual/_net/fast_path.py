@@ -187,7 +187,8 @@ class FastPathProtocol(HTTPProtocol):
             return self._end_loop()
         call = self._calls.get((data[: length.start(1)], data[length.end(1) : end]))
         size = int(length[1])
-        is_large, is_pipelined = size > CHUNK_SIZE, len(data) > end + size
+        is_large = size > CHUNK_SIZE
+        is_pipelined = len(data) > end + size
         if call is None or is_large or is_pipelined:
             return self._end_loop()
         if len(data) == end + size:  # otherwise wait for the rest of the body

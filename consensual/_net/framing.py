@@ -192,7 +192,8 @@ class Connection(asyncio.Protocol):
         self._is_chunk_scheduled = False
         if self._large and self._is_writable and not self._transport.is_closing():
             number, message = self._large.popleft()
-            chunk, rest = message[:FRAME_SIZE], message[FRAME_SIZE:]
+            chunk = message[:FRAME_SIZE]
+            rest = message[FRAME_SIZE:]
             self._large_size -= len(chunk)
             self._is_first_started = bool(rest)
             if rest:

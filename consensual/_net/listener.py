@@ -363,7 +363,9 @@ async def _next_connection(listener: socket) -> tuple[socket, Any]:
 
     `sock_accept` would leave a connection open that arrives just before a cancellation.
     """
-    loop, is_readable, descriptor = get_running_loop(), Event(), listener.fileno()
+    loop = get_running_loop()
+    is_readable = Event()
+    descriptor = listener.fileno()
     while True:
         try:
             connection, address = listener.accept()

@@ -161,7 +161,8 @@ class RouteLimits:
             unsent = reader.unsent
             taken = progress.added - unsent
             if taken > progress.taken:
-                progress.taken, progress.since = taken, now
+                progress.taken = taken
+                progress.since = now
             if not unsent:
                 del self._readers[reader]
             elif now - progress.since >= STALL_TIMEOUT:

@@ -71,7 +71,8 @@ async def serve_connection(
 
     headers: are added to the response.
     """
-    transport, http_protocol = request.transport, request.protocol
+    transport = request.transport
+    http_protocol = request.protocol
     if transport is None or transport.is_closing():
         # The event loop may already have called `connection_lost` of aiohttp's protocol. Then
         # `connection.ended` would never be done.

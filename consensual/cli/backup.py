@@ -58,7 +58,8 @@ async def back_up(client: RestClient, options: argparse.Namespace) -> int:
             await asyncio.to_thread(files.write_backup, path, backup, replace=options.force)
     except StorageError as error:
         raise RequestError(f'no backup was written: {error}', FAILED) from error
-    snapshot, cluster_id = backup.snapshot, backup.hard_state.cluster_id
+    snapshot = backup.snapshot
+    cluster_id = backup.hard_state.cluster_id
     text = f'{path}: cluster {cluster_id} up to entry {snapshot.index} of term {snapshot.term}'
     print(printable(f'{text}, {len(snapshot.data)} bytes'))
     return DONE

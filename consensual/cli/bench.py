@@ -176,7 +176,8 @@ def _print_table(measurements: dict[str, Measurement], options: argparse.Namespa
     head = ('', 'per second', 'p50 ms', 'p99 ms', 'max ms', 'failed')
     print(' '.join(f'{name:>10}' for name in head))
     for title, measured in measurements.items():
-        latencies, count = measured.latencies, len(measured.latencies)
+        latencies = measured.latencies
+        count = len(measured.latencies)
         percentiles = (
             [latencies[count // 2], latencies[count * 99 // 100], latencies[-1]] if count else []
         )

@@ -41,7 +41,8 @@ from consensual.tls import TLS
 
 T = TypeVar('T')
 
-TOKEN_VARIABLE, PEER_TOKEN_VARIABLE = 'CONSENSUAL_TOKEN', 'CONSENSUAL_PEER_TOKEN'
+TOKEN_VARIABLE = 'CONSENSUAL_TOKEN'  # noqa: S105 - a name, not a token
+PEER_TOKEN_VARIABLE = 'CONSENSUAL_PEER_TOKEN'  # noqa: S105 - a name, not a token
 OPERATOR_TOKEN_VARIABLE = 'CONSENSUAL_OPERATOR_TOKEN'  # noqa: S105 - the name of a variable
 UNITS = {'': 1, 's': 1, 'm': 60, 'h': 3600, 'd': 86_400}
 """Seconds in each unit of a duration, such as the 'm' of '15m'."""

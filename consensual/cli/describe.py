@@ -69,7 +69,8 @@ async def fetch_application(client: RestClient, cluster: Status, timeout: float)
     found = [each for each in await asyncio.gather(*map(fetch, members)) if each is not None]
     if not found:
         return None
-    watches, waiters = sum(each.watches for each in found), sum(each.waiters for each in found)
+    watches = sum(each.watches for each in found)
+    waiters = sum(each.waiters for each in found)
     return replace(found[0], methods=[], watches=watches, waiters=waiters)
 
 

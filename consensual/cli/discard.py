@@ -198,7 +198,8 @@ class _DiscardCheck:
         self._id = node_id
         self._cluster_id = cluster_id
         # The leader's term, and the last index of its log at the first check in that term.
-        self._term, self._required_index = -1, math.inf
+        self._term = -1
+        self._required_index = math.inf
 
     def update(self, cluster: Status) -> str:
         """Evaluate the latest status of the cluster.

@@ -178,7 +178,8 @@ async def export(client: RestClient, options: argparse.Namespace) -> int:
                 leased += record.lease != '0'
             _write(lines, is_terminal=is_terminal)
             exported, total = exported + len(lines), None if options.prefix else page['count']
-            start, revision = page['next'], page['revision']
+            start = page['next']
+            revision = page['revision']
             first_revision = first_revision or revision
     sys.stdout.flush()
     if leased:
@@ -190,7 +191,9 @@ async def export(client: RestClient, options: argparse.Namespace) -> int:
 
 def _line_of(key: str, value: str, ttl: float | None) -> bytes:
     """Return the line for a key and a value, which have one character for each byte."""
-    name, text, data = from_latin(key), from_latin(value), value.encode('latin-1')
+    name = from_latin(key)
+    text = from_latin(value)
+    data = value.encode('latin-1')
     fields: dict[str, Any] = {'key': name}
     if name is None or len(key) > KEY_LIMIT:
         fields = {'key_base64': key.encode('latin-1')}
@@ -224,7 +227,8 @@ class Source:
     """
 
     def __init__(self, file: BinaryIO) -> None:
-        self._file, self._start = file, file.tell()
+        self._file = file
+        self._start = file.tell()
         mark = file.read(3)
         self._encoding = next((name for bom, name in ENCODINGS if mark.startswith(bom)), 'UTF-8')
         self._newline = '' if self._has_lone_cr() else '\n'  # '' stands for any line ending
@@ -310,7 +314,8 @@ async def import_(rest_client: RestClient, options: argparse.Namespace) -> int:
             try:
                 with progress(lambda: _bar('importing', done, source.total)):
                     async for outcome in call:
-                        done, last = done + 1, outcome.command.number
+                        done = done + 1
+                        last = outcome.command.number
                         rejected += outcome.error is not None
                         if outcome.error is not None and rejected <= SHOWN_FAILURES:
                             failures.append(f'line {last} was rejected: {outcome.error}')

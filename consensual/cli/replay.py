@@ -212,10 +212,12 @@ class ReplayPrinter:
 
     def show(self, replayed: ReplayedRecord) -> None:
         """Print a record unless the options exclude it. Add its node's state if that changed."""
-        text, record = describe(replayed), replayed.record
+        text = describe(replayed)
+        record = replayed.record
         if replayed.state is not None and not isinstance(record, Note):
             run = record.node, record.life
-            before, summary = self.summaries.get(run), Summary.of(replayed.state)
+            before = self.summaries.get(run)
+            summary = Summary.of(replayed.state)
             if summary != before:
                 self.summaries[run] = summary
                 text += f'  =>  {summary.describe(before)}'
@@ -228,7 +230,8 @@ class ReplayPrinter:
 
     def is_selected(self, replayed: ReplayedRecord) -> bool:
         """Return whether the options --node and --from select the line."""
-        names, record = self.options.node, replayed.record
+        names = self.options.node
+        record = replayed.record
         return replayed.line >= self.options.first and (
             not names or isinstance(record, Note) or record.node in names
         )

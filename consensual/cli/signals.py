@@ -14,7 +14,8 @@ if sys.platform == 'win32':
         send to a single process group. The event loops of Windows have no `add_signal_handler`, so
         the handlers are set directly, until the current task ends.
         """
-        loop, numbers = asyncio.get_running_loop(), (signal.SIGINT, signal.SIGBREAK)
+        loop = asyncio.get_running_loop()
+        numbers = (signal.SIGINT, signal.SIGBREAK)
 
         def handle(received: int, _frame: object) -> None:
             for number in numbers:
@@ -36,7 +37,8 @@ else:
 
         A second one ends the process at once.
         """
-        loop, numbers = asyncio.get_running_loop(), (signal.SIGTERM, signal.SIGINT)
+        loop = asyncio.get_running_loop()
+        numbers = (signal.SIGTERM, signal.SIGINT)
 
         def handle(received: signal.Signals) -> None:
             for number in numbers:

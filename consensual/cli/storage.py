@@ -278,9 +278,12 @@ def _membership(hard_state: HardState) -> str:
 
 
 def _describe_log(reader: 'Reader', first_index: int) -> list[tuple[str, str]]:
-    last, term, commands = first_index - 1, 0, 0
+    last = first_index - 1
+    term = 0
+    commands = 0
     for entry in reader.entries(first_index):
-        last, term = last + 1, entry.term
+        last = last + 1
+        term = entry.term
         # Commands in session 0 are markers of the nodes themselves, not commands of clients.
         if type(entry.payload) is Command and entry.payload.session:
             commands += payload_count(entry.payload)

@@ -311,6 +311,9 @@ class Ledger:
 
     def forget_jobs(self) -> None:
         """Remove all that belongs to jobs in the queue."""
-        self.notes, self.keys, self.suspects, self.ready_since = {}, {}, {}, {}
+        self.notes = {}
+        self.keys = {}
+        self.suspects = {}
+        self.ready_since = {}
         self.next_suspects = {}
         self.counted = self.cancelled = 0

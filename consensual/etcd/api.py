@@ -107,7 +107,8 @@ class Commands:
 
     def for_transaction(self, transaction: Transaction) -> tuple[str, Raw]:
         """Return the shorter command: name, parameters. Raises `EtcdError` above etcd's limit."""
-        name, text = 'transaction', _encode(transaction)
+        name = 'transaction'
+        text = _encode(transaction)
         if len(text) > SHORT_COMMAND:
             size = count_bytes(transaction)
             if size > REQUEST_LIMIT:
@@ -117,7 +118,8 @@ class Commands:
             if (not fits or len(text) > size * 4 // 3) and self._check_version():
                 other = _encode(to_base64(transaction))
                 if not fits or len(other) < len(text):
-                    name, text = 'base64_transaction', other
+                    name = 'base64_transaction'
+                    text = other
         return name, Raw(text)
 
     def _check_version(self) -> bool:

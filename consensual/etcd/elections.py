@@ -95,7 +95,8 @@ class Elections:
     async def campaign(self, value: Any) -> dict[str, Any]:
         """Wait until the client is the leader; return what identifies its leadership."""
         message = _entry_message(value)
-        name, lease = message.get('name', ''), message.get('lease', 0)
+        name = message.get('name', '')
+        lease = message.get('lease', 0)
         entry, created, revision = await self._win(name, lease, message.get('value', ''))
         leader = {
             'name': responses.base64(name),
@@ -138,7 +139,8 @@ class Elections:
                 while first is None:
                     changes, revision = await self._next_changes(queue, revision)
                     first = next((each for each in changes if each.after is not None), None)
-                records, revision = {first.key: first.after or ''}, first.revision
+                records = {first.key: first.after or ''}
+                revision = first.revision
             key, text = records.popitem()
             await send(self._leader_fields(key, text, revision))
             await self._follow_leader(key, revision, send)

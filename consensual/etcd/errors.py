@@ -10,13 +10,24 @@ from consensual.machines.kv.transactions import COMPACTED, FUTURE, NO_KEY, NO_LE
 from consensual.raft import errors
 from consensual.raft.errors import ConsensualError
 
-UNKNOWN, INVALID, NOT_FOUND, EXHAUSTED, FAILED_PRECONDITION = 2, 3, 5, 8, 9
-OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE = 11, 12, 13, 14
-CANCELLED, DEADLINE_EXCEEDED, PERMISSION_DENIED, UNAUTHENTICATED = 1, 4, 7, 16
+UNKNOWN = 2
+INVALID = 3
+NOT_FOUND = 5
+EXHAUSTED = 8
+FAILED_PRECONDITION = 9
+OUT_OF_RANGE = 11
+UNIMPLEMENTED = 12
+INTERNAL = 13
+UNAVAILABLE = 14
+CANCELLED = 1
+DEADLINE_EXCEEDED = 4
+PERMISSION_DENIED = 7
+UNAUTHENTICATED = 16
 DATA_LOSS = 15
 """Status codes of gRPC. etcd uses them in its JSON errors, too."""
 
-NO_LEADER, STOPPED = 'etcdserver: no leader', 'etcdserver: server stopped'
+NO_LEADER = 'etcdserver: no leader'
+STOPPED = 'etcdserver: server stopped'
 NO_SPACE = 'etcdserver: mvcc: database space exceeded'
 
 STATUSES: Mapping[int, int] = {

@@ -199,10 +199,12 @@ class Health:
 
     async def watch(self, requests: AsyncIterator[Any], send: Send) -> None:
         """Send the response to a health check, now and after each change; see `Stream`."""
-        value, last = await anext(requests), None
+        value = await anext(requests)
+        last = None
         async with self._open_requests.until_closed():
             while True:
-                changed, status = self._changed, self._status_of(value)
+                changed = self._changed
+                status = self._status_of(value)
                 if status != last:
                     await send({'status': status})
                 last = status
@@ -222,7 +224,8 @@ class Health:
 async def _probe(checks: Mapping[str, Check], request: web.Request) -> web.StreamResponse:
     """Run the checks that `?exclude=` does not name. List them if one fails, or for `?verbose`."""
     excluded = request.query.getall('exclude', ())
-    lines, has_failed = '', False
+    lines = ''
+    has_failed = False
     for name, check in checks.items():
         if name in excluded:
             continue
@@ -231,7 +234,8 @@ async def _probe(checks: Mapping[str, Check], request: web.Request) -> web.Strea
         except (EtcdError, ConsensualError) as error:
             # Anybody may ask, so use etcd's text, which names no node and no file.
             text = error if isinstance(error, EtcdError) else _public_text(error)
-            lines, has_failed = f'{lines}[-]{name} failed: {text}\n', True
+            lines = f'{lines}[-]{name} failed: {text}\n'
+            has_failed = True
         else:
             lines += f'[+]{name} ok\n'
     if has_failed:

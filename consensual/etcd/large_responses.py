@@ -82,7 +82,8 @@ def encode_json(value: Any) -> Iterator[bytes]:
 
 def join_small(pieces: Iterable[bytes]) -> list[bytes]:
     """Return the same data as chunks, because each one costs a frame or a system call."""
-    chunks, chunk = [], b''
+    chunks = []
+    chunk = b''
     for piece in pieces:
         if len(chunk) >= CHUNK_SIZE // 4:
             chunks.append(chunk)

@@ -162,7 +162,8 @@ class Maintenance:
     async def alarm(self, value: Any) -> dict[str, Any]:
         """List, activate or disarm alarms."""
         message = _alarm_message(value)
-        action, kind = message.get('action', GET), ALARMS[message.get('alarm', 0)]
+        action = message.get('action', GET)
+        kind = ALARMS[message.get('alarm', 0)]
         if action == GET:
             return await self.list_alarms(value)
         if kind == 'NONE':

@@ -280,7 +280,8 @@ def check_total(request: Any, lists_in: Callable[[Any], Iterable[Sequence[Any]]]
 
     lists_in: returns the lists of a transaction, or those of the transaction in a step.
     """
-    remaining, waiting = TOTAL_LIMIT, [request]
+    remaining = TOTAL_LIMIT
+    waiting = [request]
     while waiting:
         for steps in lists_in(waiting.pop()):
             remaining -= len(steps)
@@ -346,7 +347,8 @@ def _check_writes(
 
     for step in steps:
         if isinstance(step, Transaction):  # only one of its two branches is applied
-            if_true, if_false = _check_writes(step.success), _check_writes(step.failure)
+            if_true = _check_writes(step.success)
+            if_false = _check_writes(step.failure)
             add(if_true[0] | if_false[0])
             deleted += if_true[1] + if_false[1]
     for step in steps:

@@ -178,7 +178,8 @@ def alarm_members(node: 'raft.Node', result: Mapping[str, Any]) -> list[dict[str
 
 def status_of(node: 'raft.Node') -> dict[str, Any]:
     """Return the fields of the response to `maintenance/status`."""
-    status, size = node.status, str(size_of(node))
+    status = node.status
+    size = str(size_of(node))
     problems = ['etcdserver: no leader'] if status.leader is None else []
     problems += (
         ''.join(f'{name}:{value} ' for name, value in alarm.items()) for alarm in alarms_of(node)

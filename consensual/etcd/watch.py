@@ -262,12 +262,15 @@ class WatchStream:
 
     async def _send_events(self, watch: _Watch, events: list[dict[str, Any]]) -> None:
         """Send events. The client joins messages with `fragment` to the next one without it."""
-        revision, start, size = watch.since, 0, 0
+        revision = watch.since
+        start = 0
+        size = 0
         for position, event in enumerate(events if watch.options.get('fragment') else ()):
             size += (own := _size_of(event))
             if size > FRAGMENT_SIZE and position > start:
                 await self._send(watch.id, revision, fragment=True, events=events[start:position])
-                start, size = position, own
+                start = position
+                size = own
         await self._send(watch.id, revision, events=events[start:])
 
     async def _notify(self, watch: _Watch) -> None:

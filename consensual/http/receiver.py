@@ -378,7 +378,8 @@ def _hide_malformed_request(record: LogRecord) -> bool:
     while error is not None and not isinstance(error, HttpProcessingError):
         error = error.__cause__ or error.__context__
     if error is not None:
-        record.msg, record.exc_info = f'{record.msg}: {type(error).__name__}', None
+        record.msg = f'{record.msg}: {type(error).__name__}'
+        record.exc_info = None
     return True
 
 

@@ -280,7 +280,8 @@ class Table:
 
     def snapshot(self) -> dict[str, Any]:
         """Return a copy of the state as JSON types, without expired entries."""
-        records, expiries = dict(self._records), dict(self._expiries.instants)
+        records = dict(self._records)
+        expiries = dict(self._expiries.instants)
         for key in self._expiries.expired_keys(self.time):
             del records[key], expiries[key]
         return {'time': self.time, 'records': records, 'expiries': expiries}
@@ -306,7 +307,8 @@ def is_table_snapshot(value: Any) -> bool:
     """
     match value:
         case {'time': float(), 'records': dict(records), 'expiries': dict(expiries), **others}:
-            texts, instants = map(type, records.values()), map(type, expiries.values())
+            texts = map(type, records.values())
+            instants = map(type, expiries.values())
             return not others and {*texts} <= {str} and {*instants} <= {float}
     return False
 
@@ -463,14 +465,16 @@ class Lock:
 
         Raises `InvalidParameters`, and changes nothing, if the value is not a snapshot.
         """
-        queues, jobs = Queues(), Table()
+        queues = Queues()
+        jobs = Table()
         if isinstance(value, dict):
             value = dict(value)
             queues.restore(value.pop('queues', {}))
             if 'jobs' in value:
                 jobs.restore(value.pop('jobs'))
         self._table.restore(value)
-        self._queues, self.__jobs = queues, jobs
+        self._queues = queues
+        self.__jobs = jobs
         self.__names: dict[int, str] = dict(queues.leases())
         self.__names |= {it: name for name, (_, it) in self._table.items() if isinstance(it, int)}
 
@@ -504,7 +508,8 @@ class Lock:
         slot: the caller's name in the queue: the owner for `join_queue`, `ANYONE` for `acquire`.
         """
         self._start_command(context)
-        name, owner = request.name, request.owner
+        name = request.name
+        owner = request.owner
         self._serve_lease(name, context)  # its timer may be late
         holder = self._table.find(name)
         if holder is None:
@@ -570,7 +575,8 @@ class Lock:
     def __request(self, parameters: Any, *, context: Context) -> Any:
         """Grant the lock to a lease, or queue it. This can be repeated after a timeout."""
         request = decode('request', parameters, _Request)
-        name, lease = request.name, request.lease
+        name = request.name
+        lease = request.lease
         context.check_lease(lease)
         if self.__names.get(lease, name) != name:
             raise InvalidParameters(f'the lease {lease} has requested another lock: open a new one')

@@ -84,7 +84,8 @@ def divide(state: object, context: FindContext) -> dict[str, 'Attributes']:
             f'the state is the class {class_of(state).__name__}: pass an object of it, as in '
             f'state={class_of(state).__name__}()'
         )
-    root, name = ReplicatedPart(state, _type_of_part(state, None)), type(state).__name__
+    root = ReplicatedPart(state, _type_of_part(state, None))
+    name = type(state).__name__
     is_active = has_methods(type(state))
     # An attribute such as `best: Account | None` is data, except in a mere holder of parts.
     found = _find_parts(root, [state], is_annotated=is_active)
@@ -105,7 +106,8 @@ def divide(state: object, context: FindContext) -> dict[str, 'Attributes']:
     instances = [part.instance for part in parts.values()]
     if len({*map(id, instances)}) < len(instances):
         raise TypeError(f'two attributes of {name} are the same object')
-    known, components = [state, *instances], {}
+    known = [state, *instances]
+    components = {}
     if is_active or not parts or _own_attributes(state).keys() - parts.keys():
         components[''] = Attributes(root, context, known, others=parts)
     for key, part in parts.items():
@@ -122,9 +124,11 @@ def _find_parts(
     holder: ReplicatedPart, known: Collection[object], *, is_annotated: bool
 ) -> dict[str, ReplicatedPart]:
     """Return the parts among the attributes of an object, without those that are `known`."""
-    hints, parts = annotations_of(holder.type, is_strict=False), {}
+    hints = annotations_of(holder.type, is_strict=False)
+    parts = {}
     for name, value in _own_attributes(holder.instance).items():
-        hint, cls = hints.get(name), type(value)
+        hint = hints.get(name)
+        cls = type(value)
         if hint is None and vars(cls).get('__parameters__') and is_part(cls):
             annotations_of(holder.type)  # raises if the type arguments are not defined
         is_exact = class_of(hint) is cls or (hint is None and not holder.path)
@@ -174,7 +178,10 @@ class Attributes:
         is_own: bool | None = None,
     ) -> None:
         instance = part.instance
-        self._part, self._context, self._others, self._made = part, context, others, made
+        self._part = part
+        self._context = context
+        self._others = others
+        self._made = made
         self._type: Any = type(instance)
         self._class = self._type.__name__
         self._is_own = isinstance(instance, SupportsSnapshot) if is_own is None else is_own
@@ -321,7 +328,8 @@ class Attributes:
         return self.type(**{name: self._read(instance, name) for name in self._stored})
 
     def _read(self, instance: Any, name: str) -> Any:
-        stored, value = self._stored[name], getattr(instance, name)
+        stored = self._stored[name]
+        value = getattr(instance, name)
         return stored._as_record(value) if isinstance(stored, Attributes) else value  # noqa: SLF001
 
     def _default(self, name: str) -> Default | None:
@@ -330,7 +338,8 @@ class Attributes:
         With `default_factory=lambda: Semaphore(5)`, the holder knows better than the class. But in
         data of earlier releases, which had no generic parts, a default of the class counts.
         """
-        own, made = _default_of_attribute(self._type, name), self._made
+        own = _default_of_attribute(self._type, name)
+        made = self._made
         if made is not None and (own is None or vars(self._type).get('__parameters__')):
             default = _observed(lambda: self._read(made.make(), name))
             return default if own is None or own.is_constant else own
@@ -442,7 +451,8 @@ class Attributes:
         Raises `ValueError` if there is none, or if it can differ between nodes. The value in the
         object itself is not used, because each process can pass another one to `__init__`.
         """
-        default, stored = self._default(name), self._stored[name]
+        default = self._default(name)
+        stored = self._stored[name]
         copier = stored if isinstance(stored, StateCopier) else self._copier(name, stored.type)
         # Make the default twice: one such as `uuid4` gives two different texts.
         values = [] if default is None else [default.make(), default.make()]
@@ -455,7 +465,8 @@ class Attributes:
         text = texts.pop()
         if name not in self._active_defaults or not self._has_settings(name):
             return text
-        own, active = msgspec.json.decode(text), msgspec.json.decode(self._active_defaults[name])
+        own = msgspec.json.decode(text)
+        active = msgspec.json.decode(self._active_defaults[name])
         adopted = self._adopt_settings(name, own, active)
         if rules.is_legacy and adopted == own:  # earlier releases keep an int for a float
             return text
@@ -523,7 +534,8 @@ class Attributes:
         A large value is converted in slices, so that heartbeats go on. A value that JSON cannot
         represent is returned unchanged; it is in no snapshot either.
         """
-        copier, value = self._stored[name], getattr(self._instance, name)
+        copier = self._stored[name]
+        value = getattr(self._instance, name)
         if downgrade is None:
             text, rules = self._find_default(name, rules)
             if isinstance(copier, Attributes):

@@ -16,8 +16,11 @@ class NodeBackend:
     poll_interval = 0.05
 
     def __init__(self, node: Node, preparation: Preparation, *, timeout: float) -> None:
-        self.node, self.preparation, self.timeout = node, preparation, timeout
-        self.conditions, self.leases = Node.conditions.of(node), Node.lease_holder.of(node)
+        self.node = node
+        self.preparation = preparation
+        self.timeout = timeout
+        self.conditions = Node.conditions.of(node)
+        self.leases = Node.lease_holder.of(node)
 
     @property
     def cluster_id(self) -> str:

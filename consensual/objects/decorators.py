@@ -280,7 +280,8 @@ def direct(
     The function raises `RuntimeError` for a command if its object belongs to a cluster, and the
     caller is not a command of that cluster: only one replica would change.
     """
-    described, instance = getattr(method, MARK, None), getattr(method, '__self__', None)
+    described = getattr(method, MARK, None)
+    instance = getattr(method, '__self__', None)
     if not isinstance(described, Method) or instance is None:
         raise TypeError(
             f'direct() needs a command or query of an object, without its arguments, and not '
@@ -288,7 +289,8 @@ def direct(
         )
 
     def run(*args: P.args, **kwargs: P.kwargs) -> R:
-        part, is_nested = ReplicatedPart.find(instance), is_in_handler()
+        part = ReplicatedPart.find(instance)
+        is_nested = is_in_handler()
         if part is not None and (action := part.actions.get(described.function)) is not None:
             typed = part.methods[action]
         else:  # a command must not depend on `__orig_class__`, which a restore does not keep

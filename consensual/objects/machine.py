@@ -161,7 +161,8 @@ class MethodMachine:
         """
         protocol_version = 1 if program is None else program.release
         self._rules = rules_of(protocol_version)
-        before, context = self._active, None if program is None else context_of(program.environment)
+        before = self._active
+        context = None if program is None else context_of(program.environment)
         if context is not None and context is not self._decimal and '"decimal"' in self.shape:
             warn_if_different(context)
         self._decimal, self._run_command = context, isolate(context)
@@ -253,7 +254,8 @@ class MethodMachine:
             conditional = replace(conditional, when=self._prepare(holds))
             self.processors[name + CONDITIONAL] = conditional_form(conditional)
             self._commands[name + CONDITIONAL] = method
-        self.processors[name], self._commands[name] = handler, method
+        self.processors[name] = handler
+        self._commands[name] = method
 
     def _add_conditions(
         self, part: ReplicatedPart, method: Method, handler: CommandHandler
@@ -274,7 +276,8 @@ class MethodMachine:
         self, action: Any, arguments: Sequence[Any], keywords: Mapping[str, Any]
     ) -> tuple[str, str]:
         """Return the name and the arguments of the command of a timer; see `MachineHooks`."""
-        described, instance = getattr(action, MARK, None), getattr(action, '__self__', None)
+        described = getattr(action, MARK, None)
+        instance = getattr(action, '__self__', None)
         part = next((each for each in self.parts if each.instance is instance), None)
         name = part.actions.get(described.function) if part and described else None
         if part is None or name is None or not (method := part.methods[name]).is_command:
@@ -292,7 +295,8 @@ class MethodMachine:
 
     def _handler(self, part: ReplicatedPart, method: Method, name: str) -> CommandHandler:
         """Return the handler of a command."""
-        run, packer = method.bind(part.root, part.path, lambda: self._rules), method.packer
+        run = method.bind(part.root, part.path, lambda: self._rules)
+        packer = method.packer
 
         def apply(packed: Any) -> Any:
             if not self.has_initial_state:
@@ -505,7 +509,8 @@ class ObjectMachine(MethodMachine):
         return self.quota.has_room_for(condition)
 
     def _overview(self) -> Overview:
-        own, locks = super()._overview(), self.locks.consensual_hooks.overview()
+        own = super()._overview()
+        locks = self.locks.consensual_hooks.overview()
         return Overview(own.parts, own.methods, locks.locks, locks.has_more_locks)
 
     def _check(self, command: str) -> None:

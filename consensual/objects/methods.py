@@ -83,7 +83,9 @@ class Method:
                 RuntimeWarning,
                 stacklevel=3,
             )
-        self.when, self.unless, self.at_lease_end = when, unless, at_lease_end
+        self.when = when
+        self.unless = unless
+        self.at_lease_end = at_lease_end
         self._signature = _signature_of(function)
         self.parameters = [*self._signature.parameters.values()][1:]
         names = [each.name for each in self.parameters]
@@ -377,7 +379,9 @@ class Method:
             at each call, because a command may replace a part.
         find_rules: returns those of the active protocol version.
         """
-        function, write, exact_type = self.function, self._write_result, self.packer.exact_type
+        function = self.function
+        write = self._write_result
+        exact_type = self.packer.exact_type
         _ = self.result  # raises if it cannot be replicated
         parameters = self.parameters
         keywords = [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
@@ -385,7 +389,8 @@ class Method:
         returned = self.hints['return'] or type(None)
         plain = returned if returned in SCALARS else None  # the result type if it needs no copy
 
-        find, leases = attrgetter(path) if path else None, self.leases
+        find = attrgetter(path) if path else None
+        leases = self.leases
         function = self._exceptions.catching(function)
 
         def run(packed: Any) -> Any:

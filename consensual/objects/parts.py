@@ -41,7 +41,8 @@ class ReplicatedPart:
         self.caller: Caller | None = None  # while it is connected
         self.proxy: object = None  # for methods with `at_caller`; made at the first call
         self.quota: ObjectQuota | None = None  # while it counts for one
-        self._holder, self._name = holder, name
+        self._holder = holder
+        self._name = name
         self._follow_path = attrgetter(self.path)
         self._first = self.registered = instance
         self._was_connected = False
@@ -81,7 +82,9 @@ class ReplicatedPart:
                 f'{self.registered!r} is used by another Cluster, or was used by one since this '
                 'one stopped: create an object for each'
             )
-        self.caller, self.proxy, self._was_connected = caller, None, True
+        self.caller = caller
+        self.proxy = None
+        self._was_connected = True
         self.register()
 
     def register(self) -> None:
@@ -133,7 +136,8 @@ def _must_stay(value: object) -> bool:
 
 def _methods_of(type_: Any) -> dict[str, 'Method']:
     """Return the commands and queries of a class and its base classes by name."""
-    found, cls = {}, class_of(type_)
+    found = {}
+    cls = class_of(type_)
     for name in dir(cls):
         value = inspect.getattr_static(cls, name, None)
         if isinstance(value, staticmethod | classmethod) and hasattr(value.__func__, MARK):

@@ -164,7 +164,8 @@ class ObjectQuota:
 
     def use(self, schema: ActiveSchema | None, rules: Rules, protocol_version: int) -> None:
         """Count only what the active version has, from now on."""
-        self._schema, self._rules = None if rules.is_legacy else schema, rules
+        self._schema = None if rules.is_legacy else schema
+        self._rules = rules
         self.protocol_version = protocol_version
         self._writers.clear()
         self._usages = [each for each in self._declared if self._find_downgrade(*each)]
@@ -185,7 +186,8 @@ class ObjectQuota:
 
     def set_limit(self, limit: int | None) -> None:
         """Replace the limit, by a command, a snapshot or a reset."""
-        self.limit, self._admitted = limit, 0
+        self.limit = limit
+        self._admitted = 0
         self._update_shares()
 
     @property

@@ -258,7 +258,9 @@ class BulkFailed(ConsensualError):
         unsent: typing.Sequence[typing.Any] = (),
     ) -> None:
         super().__init__(*args)
-        self.applied, self.unknown, self.unsent = applied, unknown, unsent
+        self.applied = applied
+        self.unknown = unknown
+        self.unsent = unsent
 
 
 class LockLost(ConsensualError):

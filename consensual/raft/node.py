@@ -125,7 +125,8 @@ class Node:
         self._settings = settings
         self._logger = logger
         self._random = random
-        self._find_peers, self._load_backup = find_peers, load_backup
+        self._find_peers = find_peers
+        self._load_backup = load_backup
         self._watchers = Watchers()
         self._checks: list[Check] = []
         self._lifecycle = Lifecycle(
@@ -316,7 +317,9 @@ class Node:
     @property
     def status(self) -> NodeStatus:
         """The node's current role, term, leader, membership and log indexes."""
-        lifecycle, applier, differing = self._lifecycle, self._applier, self._operations.differing
+        lifecycle = self._lifecycle
+        applier = self._applier
+        differing = self._operations.differing
         reason = None if lifecycle.run is None else lifecycle.run.agreed_snapshots.explain()
         return make_status(
             self._url,
@@ -346,14 +349,17 @@ class Node:
 
     def metrics(self) -> NodeMetrics:
         """Return measurements of this moment: replication progress, sizes of log and snapshot."""
-        state, loop = self._lifecycle.state, self._lifecycle.loop
+        state = self._lifecycle.state
+        loop = self._lifecycle.loop
         now = loop.time() if loop is not None else 0.0
         return measure_node(state, self._settings.election_timeout, now)
 
     def overview(self) -> Overview:
         """Return what the application has on this node: parts, locks, leases, timers and so on."""
-        own, schedule = self._applier.machine.hooks.overview(), self._applier.schedule
-        timer, now = schedule.next_timer, self._find_cluster_time()
+        own = self._applier.machine.hooks.overview()
+        schedule = self._applier.schedule
+        timer = schedule.next_timer
+        now = self._find_cluster_time()
         due = None if timer is None or now is None else max(0.0, timer.time - now)
         return replace(
             own,
@@ -384,7 +390,8 @@ class Node:
         return [finding for finding in findings if not is_counter(finding)]
 
     def _find_cluster_time(self) -> float | None:
-        state, loop = self._lifecycle.state, self._lifecycle.loop
+        state = self._lifecycle.state
+        loop = self._lifecycle.loop
         if state is None or loop is None:
             return None
         return cluster_time(state) + loop.time() - state.now
@@ -395,7 +402,9 @@ class Node:
 
     def inspect(self) -> list[Problem | Gauge]:
         """Run all checks; return the problems, and what the checks have measured."""
-        status, metrics, state = self.status, self.metrics(), self._lifecycle.state
+        status = self.status
+        metrics = self.metrics()
+        state = self._lifecycle.state
         compared = self._operations.latest_verification or Verification(0)
         run = self._lifecycle.run
         return [

@@ -114,7 +114,8 @@ def _write(path: Path, backup: Stored) -> None:
         raise StorageCorrupted('the backup was damaged before it was written: request it again')
     # A copy, because a `SnapshotData` would be read from this database afterwards.
     snapshot = structs.replace(snapshot, data=copy(snapshot.data))
-    end, version = snapshot.index + 1, snapshot.configuration.program
+    end = snapshot.index + 1
+    version = snapshot.configuration.program
     protocol = 1 if version is None else version.release
     with closing(Database(path)) as database:
         database.load()
@@ -136,7 +137,8 @@ def read_backup(path: Path, *, streamed: bool = False) -> Stored:
         backup = _read(connection, path, streamed=streamed)
         if backup.snapshot is None or (data := streamed_data(backup.snapshot.data)) is None:
             return backup
-        read, lock = data.read_chunk, Lock()
+        read = data.read_chunk
+        lock = Lock()
 
         def read_in_turn(number: int) -> bytes:
             with lock:

@@ -36,7 +36,8 @@ class LogRange(NamedTuple):
                     f'{end}'
                 )
             # After a reset of the node, the log starts at an earlier index than before.
-            first, end = min(first, write.first_index), write.first_index + len(write.entries)
+            first = min(first, write.first_index)
+            end = write.first_index + len(write.entries)
         if write.log_start is not None:
             first = max(first, write.log_start)
             end = max(first, end)  # the log is empty if `log_start` is after its last entry

@@ -158,8 +158,10 @@ def _run_soak(
     options = f'--seconds {seconds:.10g}'
     if scenario is not None:
         options += f' --{scenario}'
-    total, start = Report(), time.perf_counter()
-    last_progress, seed = start, first
+    total = Report()
+    start = time.perf_counter()
+    last_progress = start
+    seed = first
     try:
         for seed in range(first, first + count):
             report = run(seed, seconds)

@@ -52,7 +52,8 @@ def remember(
 
 def find_difference() -> str | None:
     """Apply the commands of `remember` in other processes; return the first difference, or None."""
-    requests, _waiting[:] = [*_waiting], []
+    requests = [*_waiting]
+    _waiting[:] = []
     for number, request in enumerate(requests):
         try:
             difference = comparison.find_difference(request)

@@ -292,7 +292,8 @@ def draw_plan(
     names = tuple(f'n{number + 1}' for number in range(size))
     spare_nodes = tuple(f'n{size + number + 1}' for number in range(2))
     write_time = random.choice((0.0, 0.002, 0.02, 0.2))
-    clients, pause = random.choice((2, 4, 8)), random.choice((0.05, 0.2, 0.5))
+    clients = random.choice((2, 4, 8))
+    pause = random.choice((0.05, 0.2, 0.5))
     replicas = ('r1', 'r2', 'r3')[: random.randint(1, 3)] if has_replicas else ()
     schedule = draw_schedule(random, names, seconds, spare_nodes=spare_nodes + replicas)
     if replicas:

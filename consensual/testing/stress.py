@@ -93,7 +93,8 @@ class Stress(Struct, frozen=True):
 
     def schedule(self, simulation: Simulation, seconds: float) -> None:
         """Run the additional clients and faults for the next `seconds`."""
-        timeline, random = simulation.timeline, simulation.world.random('stress')
+        timeline = simulation.timeline
+        random = simulation.world.random('stress')
         load = _Load(simulation, random, self.history, simulation.now + seconds)
         load.repeat(1.0, load.submit_anywhere)
         load.repeat(0.5, _Watcher(load).poll)
@@ -143,7 +144,9 @@ class _Load:
     """
 
     def __init__(self, simulation: Simulation, random: Random, history: int, end: float) -> None:
-        self.simulation, self.random, self.end = simulation, random, end
+        self.simulation = simulation
+        self.random = random
+        self.end = end
         self.checker = simulation.world.checker
         self._history = history
         self._names = count()
@@ -173,7 +176,8 @@ class _Load:
 
         Meanwhile, clients open sessions. So the snapshot may lack the follower's session.
         """
-        simulation, node = self.simulation, self.sample_node()
+        simulation = self.simulation
+        node = self.sample_node()
         if node is None or node is simulation.leader or simulation.now + 2.5 > self.end:
             return
         Isolate(node.name, 2.5, 'in').inject(simulation)
@@ -236,7 +240,8 @@ class _RemoteClient:
         command.attempts += 1
         if command.attempts > ATTEMPTS or (node := self._load.sample_node()) is None:
             return self._give_up(command)
-        checker, node_checker = self._load.checker, node.life.checker
+        checker = self._load.checker
+        node_checker = node.life.checker
 
         def end(call: Call[Any]) -> None:
             checker.check_error_type(call)
@@ -309,7 +314,8 @@ class _Watcher:
             oldest = result['compacted_revision'] - 1
             if oldest <= self._since:
                 self._report(f'got {result} for the changes after revision {self._since}')
-            self._since, self._next = oldest, None
+            self._since = oldest
+            self._next = None
             return
         for change in result['changes']:
             if self._next not in (None, change['value']):

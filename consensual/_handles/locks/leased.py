@@ -37,7 +37,8 @@ class LeasedLocks:
     """
 
     def __init__(self, backend: Backend, prefix: str) -> None:
-        self._backend, self._prefix = backend, prefix
+        self._backend = backend
+        self._prefix = prefix
         self._waiters: dict[str, _Waiters] = {}  # by the name of the lock
 
     @asynccontextmanager
@@ -68,7 +69,8 @@ class LeasedLocks:
 
     async def _acquire(self, name: str, lease: int, on_wait: Callable[[], None]) -> int:
         """Return the token as soon as a lease has the lock."""
-        loop, waiters = get_running_loop(), self._waiters.setdefault(name, _Waiters())
+        loop = get_running_loop()
+        waiters = self._waiters.setdefault(name, _Waiters())
         # Before the request, because the watch can see the grant before the response arrives.
         granted: Future[int] = loop.create_future()
         waiters.tokens[lease] = granted

@@ -23,7 +23,9 @@ class LegacyLocks:
     """
 
     def __init__(self, backend: Backend, prefix: str, *, has_schedules: bool = False) -> None:
-        self._backend, self._prefix, self._has_schedules = backend, prefix, has_schedules
+        self._backend = backend
+        self._prefix = prefix
+        self._has_schedules = has_schedules
 
     def hold(
         self, name: str, ttl: float, on_wait: Callable[[], None]
@@ -63,7 +65,8 @@ class PolledLock(TimedLock):
     async def wait_until_free(self) -> None:
         """See `TimedLock`. `read` may be out of date, so only `acquire` decides."""
         clock = get_running_loop().time
-        last_end, free_at = 0.0, 0.0
+        last_end = 0.0
+        free_at = 0.0
         while True:
             await sleep(self.backend.poll_interval)
             lease = await self.read()
@@ -71,7 +74,8 @@ class PolledLock(TimedLock):
                 return
             end, time = lease
             if end != last_end:  # the lease is new, or was renewed
-                last_end, free_at = end, clock() + end - time
+                last_end = end
+                free_at = clock() + end - time
             if free_at <= clock():
                 return
 

@@ -54,7 +54,8 @@ class LockService:
     async def lock(self, name: str, ttl: float, patience: float | None) -> AsyncIterator[int]:
         """Hold a lock while the body runs; see `Handle.lock`, where `patience` is `timeout`."""
         clock = get_running_loop().time
-        started_at, is_queued = clock(), False
+        started_at = clock()
+        is_queued = False
 
         def begin_to_wait() -> None:
             nonlocal is_queued

@@ -33,7 +33,9 @@ class TimedLock(ABC):
     """
 
     def __init__(self, backend: Backend, name: str, ttl: float) -> None:
-        self.backend, self.name, self.ttl = backend, name, ttl
+        self.backend = backend
+        self.name = name
+        self.ttl = ttl
         self.owner = UUID(int=int(backend.leases.make_name(), 16))
         self.token = 0
         self.deadline = -inf

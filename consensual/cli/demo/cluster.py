@@ -85,7 +85,8 @@ class Replica:
 
         Its tasks end in the background; see `close`. Raises `NodeStopped` if it is down.
         """
-        node, self._node = self.node, None
+        node = self.node
+        self._node = None
         self._receiver.stop()
         self._sender.crash()
         self.disk = self.disk.copy_after_crash()  # the killed node can no longer change this data

@@ -70,7 +70,8 @@ def picture(demo: Demo) -> Padding:
     for replica in demo.cluster.replicas.values():
         table.add_row(*_row(demo, replica, committed))
 
-    done, total = len(demo.acknowledged), len(demo.lines)
+    done = len(demo.acknowledged)
+    total = len(demo.lines)
     progress = Table.grid(padding=(0, 2), pad_edge=False)
     progress.add_row(
         ProgressBar(total=total, completed=done, width=48),

@@ -141,7 +141,8 @@ class WireSender(Sender):
         """Send a message; return the reply. Raises `ReceiverUnavailable`."""
         if url not in self.urls or self._has_crashed:
             raise ReceiverUnavailable(f'{self._name} has no connection to {url}')
-        receiver, kind_name = name_of(url), _kind_name(kind, message)
+        receiver = name_of(url)
+        kind_name = _kind_name(kind, message)
         await self._network.carry(self._name, receiver, kind_name, is_reply=False, is_yes=True)
         endpoint = self._network.receiving.get(receiver)
         if endpoint is None:

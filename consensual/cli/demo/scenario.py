@@ -101,7 +101,8 @@ class Demo:
             await self.cancel(self.writers)  # only has an effect after an error
         self.pace = None
         self.print_event(f'{self.next_line} lines so far; the rest at full speed')
-        start, first_line = time.monotonic(), self.next_line
+        start = time.monotonic()
+        first_line = self.next_line
         progress = asyncio.create_task(self.show_progress())
         await asyncio.gather(*(self.write(len(self.lines)) for _ in range(8 * WRITERS)))
         elapsed = time.monotonic() - start
@@ -120,7 +121,8 @@ class Demo:
 
     async def run_scenario(self) -> None:
         """Cause failures and membership changes while lines are replicated."""
-        cluster, isolated = self.cluster, self.cluster.network.isolated
+        cluster = self.cluster
+        isolated = self.cluster.network.isolated
         await asyncio.sleep(0.5)
         leader = await cluster.next_leader()
         self.print_event(f'cutting off the leader {leader.name}')

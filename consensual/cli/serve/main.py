@@ -206,7 +206,8 @@ def find_database(config: Config) -> Path:
     An application that ran a `Cluster` with this URL and directory has named its file after the
     URL. If only that file exists, `serve` continues with it. A readdressed file is renamed.
     """
-    file, embedded_file = config.data_dir / DATABASE_NAME, config.data_dir / file_name(config.url)
+    file = config.data_dir / DATABASE_NAME
+    embedded_file = config.data_dir / file_name(config.url)
     # A link counts even without its target, whose disk may not be mounted.
     if existing := [each for each in (file, embedded_file) if lexists(each)]:
         return existing[0]
@@ -289,7 +290,8 @@ async def serve(config: Config, secrets: Secrets, machine: Any) -> int:
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - SQLite may be missing
     from consensual.storage.sqlite.files import make_directory  # noqa: PLC0415
 
-    shutdown, is_started = asyncio.Event(), asyncio.Event()
+    shutdown = asyncio.Event()
+    is_started = asyncio.Event()
     _set_on_signals(shutdown, is_started)
     warn_of_short_tokens(secrets)
 
@@ -421,7 +423,8 @@ async def _shut_down(node: Node, receiver: 'Receiver') -> None:
     With a new leader, requests in progress can still succeed.
     """
     loop = asyncio.get_running_loop()
-    end, status = loop.time() + DRAIN_TIMEOUT, node.status
+    end = loop.time() + DRAIN_TIMEOUT
+    status = node.status
     if status.role == 'leader' and len(status.voters) > 1:
         await node.transfer_leadership()  # if it fails, `stop` tries again and logs the reason
     await receiver.drain(max(end - loop.time(), MIN_DRAIN_TIMEOUT))

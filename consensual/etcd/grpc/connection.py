@@ -538,7 +538,8 @@ class Call:
         """End the call with a status, which follows the latest response."""
         if self.code is not None:
             return
-        self.code, self._trailers = code, _OK
+        self.code = code
+        self._trailers = _OK
         if code:
             escaped = quote(text.encode(errors='replace')[:TEXT_LIMIT], _PRINTABLE).encode()
             self._trailers = (b'grpc-status', b'%d' % code), (b'grpc-message', escaped)

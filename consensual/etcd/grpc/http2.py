@@ -120,7 +120,8 @@ class Http2:
 
     def handle_frame(self) -> bool:
         """Handle one frame, so that the caller can bound its work. Return False without one."""
-        data, start = self._input, self._start
+        data = self._input
+        start = self._start
         if len(data) < start + FRAME_HEAD_SIZE or self.is_closed:
             return False
         size = int.from_bytes(data[start : start + 3])
@@ -132,7 +133,8 @@ class Http2:
         self._block_size = size + (self._block_size if data[start + 3] == CONTINUATION else 0)
         if self._block_size > HEADERS_LIMIT:
             return self._fail(ErrorCodes.ENHANCE_YOUR_CALM)
-        frame, self._start = data[:end], 0
+        frame = data[:end]
+        self._start = 0
         del data[:end]
         self.handled += end
         if frame[start + 3] == GOAWAY[3] and _is_orderly(frame[start:]):
@@ -162,7 +164,8 @@ class Http2:
         return stream % 2 == 1 and stream <= self._h2.highest_inbound_stream_id
 
     def _report(self, event: Any) -> None:
-        kind, receiver = type(event), self._receiver
+        kind = type(event)
+        receiver = self._receiver
         if kind is events.RequestReceived:
             receiver.stream_opened(event.stream_id, dict(event.headers))
         elif kind is events.DataReceived:
@@ -224,7 +227,8 @@ class Http2:
 
 def _is_orderly(goaway: bytearray) -> bool:
     """Return whether a GOAWAY frame is valid, and has the code for "no error"."""
-    stream, error_code = goaway[5:9], goaway[13:17]
+    stream = goaway[5:9]
+    error_code = goaway[13:17]
     return stream == error_code == bytes(4)
 
 

@@ -198,7 +198,8 @@ class GrpcServer:
     ) -> None:
         if b'origin' in headers:
             raise EtcdError(PERMISSION_DENIED, 'etcdserver: requests of web pages are not allowed')
-        connection, token = call.connection, None
+        connection = call.connection
+        token = None
         if path in PUBLIC:
             limit = LOGIN_LIMIT
         else:
@@ -226,13 +227,15 @@ class GrpcServer:
     def _count(self, call: Call, method: Method) -> bool:
         """Count a call as open. Return False instead if there are too many."""
         if call.connection.is_authorised:
-            calls, limit = self._authorised_calls, CALL_LIMIT
+            calls = self._authorised_calls
+            limit = CALL_LIMIT
         elif len(call.connection.calls) <= UNAUTHORISED_CALL_LIMIT:
             return True
         elif method.has_many_responses:  # it would keep its place for ever
             return False
         else:
-            calls, limit = self._burst_calls, BURST_LIMIT
+            calls = self._burst_calls
+            limit = BURST_LIMIT
         if len(calls) >= limit:
             return False
         calls.add(call)

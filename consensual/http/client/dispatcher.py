@@ -445,7 +445,8 @@ class Dispatcher:
             self._session = None
         if call.may_have_been_applied:
             return self._fail(call, error)
-        call.session, call.error = None, error
+        call.session = None
+        call.error = error
         return self._submit(call)
 
     # Watches.

@@ -162,7 +162,8 @@ class LeaderTracker:
             if connection is None and self._connection is not None:  # it was silent, now lost
                 await self._switch_to(None)
             now = get_running_loop().time()
-            url, due = self._next_node(), now + PATIENCE
+            url = self._next_node()
+            due = now + PATIENCE
             if url is not None:
                 due = max(self._nodes[url].not_before, self._next_attempt)
             if (found := self._take_connection()) is not None:
@@ -202,7 +203,8 @@ class LeaderTracker:
 
     def _start_attempt(self, url: URL) -> None:
         """Connect to a node in a task; `_take_connection` returns the connection."""
-        self._reported_leader, self._skips_last_url = None, False
+        self._reported_leader = None
+        self._skips_last_url = False
         if url in self._seeds:
             self._seeds.remove(url)
             self._seeds.append(url)
@@ -335,7 +337,8 @@ class LeaderTracker:
         if last is not None:
             leader = self._leader_of(last)
             self._reported_leader = leader if leader != last.url else None
-            self._last_url, self._skips_last_url = last.url, True
+            self._last_url = last.url
+            self._skips_last_url = True
             self._back_off(self._nodes[last.url])
             if self._must_leave or not last.is_silent:
                 await self._switch_to(None)

@@ -139,7 +139,9 @@ class QueryBudget:
             get_running_loop().call_soon(self._start_iteration)
 
     def _start_iteration(self) -> None:
-        self._end, self._tasks, self._is_scheduled = None, 0, False
+        self._end = None
+        self._tasks = 0
+        self._is_scheduled = False
         self._waiting.extendleft(reversed(self._again))
         self._again.clear()
         for _ in range(min(TASK_LIMIT, len(self._waiting))):
@@ -399,7 +401,8 @@ class _Client:
 
         Raises `ConsensualError` if the call is rejected.
         """
-        number, call = request.number, None
+        number = request.number
+        call = None
         if type(request) is Execute:
             self._admit(request, size := len(request.parameters))
             call = self._sessions.execute(
@@ -569,7 +572,9 @@ class _Client:
             return
         error = future.exception()
         failure = self._failure(number, error) if isinstance(error, Exception) else None
-        total, start, size = len(round_.outcomes), 0, 0
+        total = len(round_.outcomes)
+        start = 0
+        size = 0
         part: list[str | Failure] = []
         for outcome in round_.outcomes:
             if size > PART_SIZE:
@@ -641,11 +646,13 @@ class _Client:
 
     def _run_some(self, remaining: list[Query]) -> None:
         """Run queries from the end of the list, up to the limits for time and unsent responses."""
-        is_first, functions = True, self._node.queries
+        is_first = True
+        functions = self._node.queries
         while remaining and (is_first or self._budget.has_room()):
             if self.connection.unsent > UNSENT_LIMIT:
                 return
-            query, is_first = remaining.pop(), False
+            query = remaining.pop()
+            is_first = False
             try:
                 value = functions[query.name](_parameters_of(query))
             except (Exception, CancelledError, SystemExit) as error:  # noqa: BLE001 - user's code

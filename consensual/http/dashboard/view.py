@@ -358,7 +358,8 @@ class ClusterView:
                 self._add_event(text, is_bad=True)
         if self._problems and not problems:
             self._add_event('There are no problems any more.')
-        self._last, self._problems = (status, members), problems
+        self._last = (status, members)
+        self._problems = problems
         return members, problems
 
     def _add_event(self, text: str, *, is_bad: bool = False) -> None:

@@ -185,7 +185,8 @@ class Sender(_Sender):
     async def close(self) -> None:
         """Close all connections. The next `send` opens new ones."""
         peers = [*self._peers.values(), *self._former_peers]
-        self._peers, self._former_peers = {}, []
+        self._peers = {}
+        self._former_peers = []
         if ended := [end for peer in peers for end in peer.close()]:
             await wait(ended)
 
@@ -248,7 +249,8 @@ class _Peer:
 
     def post(self, kind: MessageKind, data: bytes, on_reply: OnReply) -> Callable[[], None]:
         """Send a message. Return a function to cancel."""
-        main, bypass = self._main, self._bypass
+        main = self._main
+        bypass = self._bypass
         if bypass.connection is None:
             main.has_lost_data = False  # the whole node was away
             if main.connection is not None and _as_heartbeat(kind, data) is not None:
@@ -351,7 +353,8 @@ class _Channel:
         except ConnectionError as error:
             self._connecting = None
             return self._handle_loss(str(error))
-        self._connecting, self.connection = None, connection
+        self._connecting = None
+        self.connection = connection
         connection.ended.add_done_callback(self._handle_end)
         for number, (kind, data) in self._waiting.items():
             connection.send(kind, number, data)

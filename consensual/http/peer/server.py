@@ -147,7 +147,8 @@ class _Calls:
         self._count -= 1
         self._bytes -= size
         if len(data) > MESSAGE_LIMIT:
-            kind, data = FAILURE, b'the reply is too large'
+            kind = FAILURE
+            data = b'the reply is too large'
         self.connection.send(kind, number, data)
 
     async def _receive(self, kind: int, number: int, data: bytes) -> None:

@@ -51,7 +51,8 @@ class Backups:
             backup = await self._node.operations.back_up(timeout=timeout, streamed=True)
             assert backup.snapshot is not None  # noqa: S101 - every backup has a snapshot
             without_data = replace(backup, snapshot=replace(backup.snapshot, data=b''))
-            head, data = msgspec.json.encode(without_data) + b'\n', backup.snapshot.data
+            head = msgspec.json.encode(without_data) + b'\n'
+            data = backup.snapshot.data
             response = web.StreamResponse(headers={'Content-Type': 'application/octet-stream'})
             response.content_length = len(head) + len(data)
             with suppress(OSError):  # the client sees that the body is shorter than its length

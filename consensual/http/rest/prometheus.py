@@ -67,7 +67,9 @@ class PrometheusCollector(Collector):
         self._etcd = etcd
         self._elections = self._commands = self._snapshots = 0
         self._snapshot_seconds = 0.0  # of the latest snapshot
-        self._commits, self._applies, self._writes = Histogram(), Histogram(), Histogram()
+        self._commits = Histogram()
+        self._applies = Histogram()
+        self._writes = Histogram()
         self.close = node.observe(self)
 
     def election_begun(self) -> None:
@@ -98,7 +100,8 @@ class PrometheusCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics. Called by `generate_latest`."""
-        status, metrics = self._node.status, self._node.metrics()
+        status = self._node.status
+        metrics = self._node.metrics()
         roles = GaugeMetricFamily(
             'consensual_role',
             '1 for the current role of the node, 0 for the other roles.',

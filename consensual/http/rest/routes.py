@@ -123,7 +123,8 @@ class Rest:
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes. `/{name}` is last, so that a command cannot shadow a fixed path."""
-        operator, page = self._access.check_operator, self._dashboard
+        operator = self._access.check_operator
+        page = self._dashboard
         return [
             web.get('/health', self._wrap_public(self.health)),
             web.get('/status', self._wrap(self.status)),
@@ -307,7 +308,8 @@ class Rest:
         This is no parameter of `POST /`: an earlier release would ignore it, and attach voters.
         """
         timeout = timeout_of(request, CHANGE_TIMEOUT, ATTACH_LIMIT)
-        operations, urls = self._node.operations, parse_urls(await self._read_operation(request))
+        operations = self._node.operations
+        urls = parse_urls(await self._read_operation(request))
         match request.rel_url.name:
             case 'promote':
                 await operations.promote(urls, timeout=timeout)
@@ -353,7 +355,8 @@ class Rest:
     async def take_snapshot(self, request: web.Request) -> web.StreamResponse:
         """Compact the log now. Return the index of the last entry in the snapshot."""
         timeout = timeout_of(request, VERIFICATION_TIMEOUT, ATTACH_LIMIT)
-        operations, is_accepting = self._node.operations, request.query.get('accept') == 'true'
+        operations = self._node.operations
+        is_accepting = request.query.get('accept') == 'true'
         take = operations.accept_state if is_accepting else operations.take_snapshot
         await _within(timeout, 'the snapshot', take())
         return json_response({'snapshot_index': self._node.status.snapshot_index})
@@ -447,7 +450,8 @@ def why_not_ready(node: 'raft.Node') -> str | None:
     Until the node knows the commit index, all entries in its log count, because each may be
     committed. An entry with several commands counts once for each command.
     """
-    status, metrics = node.status, node.metrics()
+    status = node.status
+    metrics = node.metrics()
     if status.failure is not None:
         return 'the node has stopped because of an error: see GET /status'
     if status.awaits_readmission:

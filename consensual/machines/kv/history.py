@@ -261,7 +261,8 @@ class ChangeHistory:
 
     def compact(self, revision: int) -> None:
         """Drop the changes before that revision. `trim` or `free` must follow."""
-        self.compacted_revision, self._due = revision, (0.0, 0, 0)
+        self.compacted_revision = revision
+        self._due = (0.0, 0, 0)
 
     @property
     def has_leftovers(self) -> bool:
@@ -299,7 +300,8 @@ class ChangeHistory:
             positions, later = positions[:end], self._first_befores(positions[end:])
         changes = []
         for position in reversed(positions):
-            key, before = self._keys[position], self._befores[position]
+            key = self._keys[position]
+            before = self._befores[position]
             after = later[key] if key in later else records.get(key)
             changes.append(Change(self._revisions[position], key, before, after))
             later[key] = before
@@ -313,7 +315,8 @@ class ChangeHistory:
 
     def _first_befores(self, positions: Sequence[int]) -> dict[str, str | None]:
         """Return the record before the first of these changes, for each of their keys."""
-        keys, befores = self._keys, self._befores
+        keys = self._keys
+        befores = self._befores
         return {keys[position]: befores[position] for position in reversed(positions)}
 
     def count_after(self, revision: int) -> int:

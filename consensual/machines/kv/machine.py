@@ -185,7 +185,8 @@ def _for_nodes(function: Processor, advice: str) -> CommandHandler:
     return CommandHandler(function, check=reject_caller, release=3)
 
 
-_put_decoder, _cas_decoder = msgspec.json.Decoder(_Put), msgspec.json.Decoder(_Cas)
+_put_decoder = msgspec.json.Decoder(_Put)
+_cas_decoder = msgspec.json.Decoder(_Cas)
 _base64_put_decoder = msgspec.json.Decoder(_Base64Put)
 _transaction_decoder = msgspec.json.Decoder(Transaction)
 
@@ -324,7 +325,9 @@ class KeyValueStore:
         return {'succeeded': True, 'version': self._write(key, request.value, request.ttl)}
 
     def _write(self, key: str, data: Raw | bytes, ttl: float | None = None) -> int:
-        store, quota, value = self._store, self._store.quota, str(data, 'latin-1')
+        store = self._store
+        quota = self._store.quota
+        value = str(data, 'latin-1')
         if store.alarms:
             check_alarms(store.alarms, adds_data=True)
         # Far from the limit, the present value need not be looked up.
@@ -338,7 +341,8 @@ class KeyValueStore:
 
     def _check_room(self, growth: int) -> None:
         """Raise `QuotaExceeded` if the store may not grow by that many bytes."""
-        store, quota = self._store, self._store.quota
+        store = self._store
+        quota = self._store.quota
         if quota is None or not growth or store.size + growth <= quota.limit:
             return
         store.quota = quota._replace(refused_at=store.size)
@@ -418,7 +422,8 @@ class KeyValueStore:
         return {'revision': store.revision}
 
     def _set_quota(self, parameters: Any, *, context: Context) -> None:
-        request, store = decode(SET_QUOTA, parameters, _SetQuota), self._store
+        request = decode(SET_QUOTA, parameters, _SetQuota)
+        store = self._store
         store.start_command(context)
         store.quota = next_quota(
             store.quota, store.size, request.limit, is_automatic=request.is_automatic
@@ -431,7 +436,8 @@ class KeyValueStore:
 
     def _set_alarm(self, parameters: Any, *, context: Context) -> Any:
         """Activate or disarm an alarm. The result lists it, unless there was none to disarm."""
-        request, store = decode(SET_ALARM, parameters, _SetAlarm), self._store
+        request = decode(SET_ALARM, parameters, _SetAlarm)
+        store = self._store
         store.start_command(context)
         alarm = Alarm(request.member, request.alarm)
         was_active = alarm in store.alarms
@@ -485,9 +491,12 @@ class KeyValueStore:
 
         `next` is the `start` of the next page, or None. `count` is the number of all keys.
         """
-        request, store = decode('records', parameters, _Records), self._store
+        request = decode('records', parameters, _Records)
+        store = self._store
         self._check_alarms()
-        prefix, size, next_key = to_latin(request.prefix), 0, None
+        prefix = to_latin(request.prefix)
+        size = 0
+        next_key = None
         records: dict[str, str] = {}
         for key in store.keys(max(prefix, request.start), end_of(prefix)):
             if len(records) == RANGE_DEFAULT or size > RANGE_SIZE:
@@ -536,7 +545,8 @@ class KeyValueStore:
 
     def _quota(self, _: Any) -> Any:
         """Return the sizes of the data and the history, and the quota: None if there is none."""
-        size, quota = self._store.size, self._store.quota
+        size = self._store.size
+        quota = self._store.quota
         sizes = {'size': size, 'history_size': self._store.history_size}
         if quota is None:
             return {**sizes, 'limit': None, 'requested': None, 'is_exceeded': False}
@@ -558,7 +568,8 @@ class KeyValueStore:
         """Return a CRC-32 of all keys and records at a revision. Commands go on meanwhile."""
         store = self._store
         revision = decode('hash', parameters, _Hash).revision or store.revision
-        checksum, size = 0, 0
+        checksum = 0
+        size = 0
         low: str | None = ''
         while low is not None:
             try:

@@ -18,10 +18,12 @@ KEY_SIZE = 150
 def measure(result: Mapping[str, Any]) -> tuple[int, int]:
     """Return the number of keys that were read, and the total length of their records."""
     records = result.get('records', {})
-    keys, characters = len(records), sum(map(len, records.values()))
+    keys = len(records)
+    characters = sum(map(len, records.values()))
     for response in result.get('responses', ()):
         more_keys, more_characters = measure(response)
-        keys, characters = keys + more_keys, characters + more_characters
+        keys = keys + more_keys
+        characters = characters + more_characters
     return keys, characters
 
 
@@ -32,7 +34,8 @@ def in_groups(records: Mapping[str, str]) -> Iterator[dict[str, str]]:
     for key, text in records.items():
         if size >= GROUP_SIZE:
             yield group
-            group, size = {}, 0
+            group = {}
+            size = 0
         group[key] = text
         size += KEY_SIZE + len(key) + len(text)
     yield group

@@ -166,7 +166,8 @@ class Store:
             self._start_numbering(context, counts_revisions=counts_revisions)
         time = self.time = context.time
         self._index, self.downtime = context.index, context.downtime
-        key_end, lease_end = self._key_ends.earliest, self._lease_ends.earliest
+        key_end = self._key_ends.earliest
+        lease_end = self._lease_ends.earliest
         if (key_end is not None and key_end <= time) or (
             lease_end is not None and lease_end + self.downtime <= time
         ):
@@ -377,7 +378,8 @@ class Store:
         They are in order, and each is looked up only when the iterator reaches it. Do not change
         the store while iterating. The revision must be the present one, or in the history.
         """
-        records, count = self.records, self._order.count(low, high)
+        records = self.records
+        count = self._order.count(low, high)
         replaced = self._history.replaced_since(revision, low, high)
         if not replaced:
             return count, ((key, records[key]) for key in self.keys(low, high))
@@ -477,7 +479,8 @@ class Store:
                 'one; restore it with the class of state machine that made it'
             )
         yield
-        records, lease_keys = value['records'], dict[str, set[str]]()
+        records = value['records']
+        lease_keys = dict[str, set[str]]()
         for number, (key, text) in enumerate(records.items() if value['leases'] else ()):
             if (lease := parse_record(text).lease) != '0':
                 lease_keys.setdefault(lease, set()).add(key)
@@ -492,12 +495,14 @@ class Store:
         yield
         self.time, self.revision = value['time'], value['revision']
         self._counts_revisions = value['is_numbering']
-        self.records, self._order = records, order
+        self.records = records
+        self._order = order
         self._characters = characters
         self.quota, self.alarms, self.retention = added.quota, added.alarms, added.retention
         self.requested_compaction, self.downtime = added.requested_compaction, added.downtime
         self._key_ends = key_ends
-        self._leases, self._lease_keys = value['leases'], lease_keys
+        self._leases = value['leases']
+        self._lease_keys = lease_keys
         self._lease_ends = lease_ends
         self._history = history
         self.on_change()

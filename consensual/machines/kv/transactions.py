@@ -272,7 +272,8 @@ class Put(_Request, frozen=True, tag_field='op', tag='put'):
     def apply(self, store: Store) -> dict[str, Any]:
         """Write the record."""
         previous = store.records.get(self.key)
-        value, lease = self.value, str(self.lease) if self.lease else '0'
+        value = self.value
+        lease = str(self.lease) if self.lease else '0'
         if previous is not None:
             value = parse_record(previous).value if value is None else value
             lease = parse_record(previous).lease if self.lease is None else lease
@@ -484,7 +485,8 @@ class Work:
 
     def _visit(self, step: 'Compare | Operation') -> Iterator[tuple[str, int]]:
         """Yield the key and the size of each record that a step may come across."""
-        store, keys = self._store, _keys_of(step)
+        store = self._store
+        keys = _keys_of(step)
         for key in keys.find(store):
             yield key, len(store.records[key])
         if keys.end and self._written:

@@ -59,7 +59,8 @@ class WatchedRanges(Generic[Watcher]):
             self._groups[stem] = {}
             self._lengths[len(stem)] += 1
         self._groups[stem][watcher] = None
-        self.ranges[watcher], self._stems[watcher] = (low, high), stem
+        self.ranges[watcher] = (low, high)
+        self._stems[watcher] = stem
 
     def remove(self, watcher: Watcher) -> None:
         """Remove a watcher. It must be present."""
@@ -201,7 +202,9 @@ class _Call:
     __slots__ = 'future', 'high', 'low', 'revision', 'since', 'stale_at'
 
     def __init__(self, low: str, high: str | None, since: int, stale_at: float) -> None:
-        self.low, self.high, self.stale_at = low, high, stale_at
+        self.low = low
+        self.high = high
+        self.stale_at = stale_at
         self.since = self.revision = since
         self.future: Future[None] = get_running_loop().create_future()
 
@@ -295,7 +298,8 @@ class Watches:
                 stale = (call for call in self._waiting if now >= call.stale_at)
                 found = [*dict.fromkeys([*found, *stale])]
         else:  # the store was replaced, or there were too many changes: all calls must look again
-            found, seen = [*self._waiting], 0
+            found = [*self._waiting]
+            seen = 0
         for call in found:
             self._waiting.remove(call)
             call.revision = max(call.since, seen)

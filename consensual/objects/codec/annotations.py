@@ -93,12 +93,14 @@ def _resolve(annotation: Any) -> _Resolved:
     aliases: list[Any] = []
     is_known = True
     while True:
-        origin, arguments = get_origin(annotation), get_args(annotation)
+        origin = get_origin(annotation)
+        arguments = get_args(annotation)
         if origin is Annotated:
             metas[:0] = [each for each in arguments[1:] if isinstance(each, Meta)]
             annotation = arguments[0]
         elif origin in _QUALIFIERS or getattr(origin, '_name', None) == 'ReadOnly':
-            annotation, is_known = arguments[0], is_known and origin in _QUALIFIERS
+            annotation = arguments[0]
+            is_known = is_known and origin in _QUALIFIERS
         elif isinstance(annotation, TypeVar):  # in a generic class without arguments
             annotation = Any if annotation.__bound__ is None else annotation.__bound__
         elif type(origin or annotation).__name__ == 'TypeAliasType':
@@ -110,7 +112,8 @@ def _resolve(annotation: Any) -> _Resolved:
         elif hasattr(annotation, '__supertype__'):  # a `NewType`
             annotation = annotation.__supertype__
         elif (meant := find_stand_in(annotation)) is not None:
-            annotation, is_known = meant, False
+            annotation = meant
+            is_known = False
         else:
             return _Resolved(
                 NoneType if annotation is None else annotation, metas, aliases, is_known
@@ -295,7 +298,8 @@ def _is_recursive_json(resolved: _Resolved) -> bool:
 def _ends_of(annotation: Any, outer: list[Any]) -> Iterator[Any]:
     """Yield what is inside of all unions, lists and dicts; an outer alias as `_Resolved`."""
     resolved = _resolve(annotation)
-    origin, arguments = get_origin(resolved.core), get_args(resolved.core)
+    origin = get_origin(resolved.core)
+    arguments = get_args(resolved.core)
     cls = _COLLECTIONS.get(origin)
     if any(each in outer for each in resolved.aliases):
         yield resolved

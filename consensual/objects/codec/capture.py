@@ -90,7 +90,8 @@ class StateCopier(Copier[T]):
 
         Raises `ValueError` if a copy could behave differently; for a large value, when it is read.
         """
-        is_large, form = not is_small(value), self._divisible
+        is_large = not is_small(value)
+        form = self._divisible
         is_divisible = form is not None and type(value) is form.cls
         if is_divisible and (parts := self._view_parts(value, is_large, comparison, rules, place)):
             return parts
@@ -132,7 +133,8 @@ class StateCopier(Copier[T]):
         comparison.check_owners(self.name, [value])
         state = Divided()
         for key, field in form.fields.items():
-            item, inside = items[key], f'{place}.{field.name}'
+            item = items[key]
+            inside = f'{place}.{field.name}'
             if rules.has_marks and field.holds_odd(item):
                 with self._naming_places(inside):
                     form.write_odd(field, item, state, rules.exact)
@@ -195,7 +197,9 @@ class StateCopier(Copier[T]):
     ) -> Iterator[bytes]:
         """Yield the chunks of a large set, in the order of a small one: a merge sort."""
         comparison.check_owners(self.name, [value])
-        items, runs, are_strings = iter(value), list[list[Any]](), True
+        items = iter(value)
+        runs = list[list[Any]]()
+        are_strings = True
         while batch := [*islice(items, RUN_SIZE)]:
             runs.append([])
             for chunk, _, _ in divide(batch):

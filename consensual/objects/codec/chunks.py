@@ -68,8 +68,10 @@ def divide(
     survey: returns `found` for a chunk, which must be None if the chunk is large.
     """
     is_dict = isinstance(value, dict)
-    items, waiting = iter(value.items() if is_dict else ()), dict[Any, Any]()
-    start, size = 0, SIZE
+    items = iter(value.items() if is_dict else ())
+    waiting = dict[Any, Any]()
+    start = 0
+    size = SIZE
     while start < len(value):
         if is_dict:
             waiting.update(islice(items, max(size - len(waiting), 0)))

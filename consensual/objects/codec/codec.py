@@ -39,7 +39,8 @@ class Copier(Generic[T]):
         self, type_: Any, name: str, context: FindContext = lambda: None, *, is_state: bool = False
     ) -> None:
         self.name = name
-        self._context, self._is_state = context, is_state
+        self._context = context
+        self._is_state = is_state
         try:
             self.form = form = type_ if isinstance(type_, Form) else find_form(type_)
             if form.is_native:

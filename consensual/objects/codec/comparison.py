@@ -225,7 +225,8 @@ class Places:
         mark = self._marks.setdefault(name, min(len(self._marks) + 1, _MAX_MARK))
         pages = self._pages
         for each in ids:
-            page, slot = pages[each >> 16], (each & 0xFFFF) // _OBJECT_SIZE
+            page = pages[each >> 16]
+            slot = (each & 0xFFFF) // _OBJECT_SIZE
             if found := page[slot]:
                 return each, 'the state' if found == _MAX_MARK else [*self._marks][found - 1]
             page[slot] = mark

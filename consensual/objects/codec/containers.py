@@ -67,7 +67,8 @@ class Collection(Form):
 
     def __init__(self, annotation: Any, cls: type, item: Form, limits: Any = None) -> None:
         super().__init__(annotation, f'{cls.__name__}[{item.name}]')
-        self.cls, self.item = cls, item
+        self.cls = cls
+        self.item = item
         self.min_length: int | None = getattr(limits, 'min_length', None)
         self.max_length: int | None = getattr(limits, 'max_length', None)
         self.is_limited = self.min_length is not None or self.max_length is not None
@@ -132,7 +133,8 @@ class Items(Collection):
 class Tuple(Form):
     """A tuple with a type for each position."""
 
-    cls, kinds = tuple, frozenset({'array'})
+    cls = tuple
+    kinds = frozenset({'array'})
 
     def __init__(self, annotation: Any, items: Sequence[Form]) -> None:
         super().__init__(annotation, f'tuple[{", ".join(each.name for each in items)}]')
@@ -195,7 +197,8 @@ class Mapping(Collection):
         if type(value) is not dict or self.is_limited:
             self._check_class(value, rules)
             self._check_length(len(value))
-        has_texts, verbatim = self._key_type is str, self.item.verbatim
+        has_texts = self._key_type is str
+        verbatim = self.item.verbatim
         state = {}
         for key, item in value.items():
             name = key if has_texts and type(key) is str else self.write_key(key, rules)

@@ -40,7 +40,9 @@ class Converted(Form):
         self, annotation: Any, cls: type, conversion: Conversion[Any], find: FindForm
     ) -> None:
         super().__init__(annotation, cls.__name__)
-        self.cls, self.conversion, self._find = cls, conversion, find
+        self.cls = cls
+        self.conversion = conversion
+        self._find = find
         self.is_ipv6 = is_standard_text(conversion) and issubclass(cls, IPv6Address | IPv6Network)
 
     @cached_property

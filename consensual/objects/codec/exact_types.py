@@ -338,7 +338,8 @@ def _check_models(fields: dict[str, Checks], values: list[Any], survey: Survey) 
     """fields: those of `StoredModel.stored`. Its flags always fit, because it makes them itself."""
     survey.count(len(values) * len(fields))
     survey.objects.append(values)
-    cls, own = type(values[0]), [*map(vars, values)]
+    cls = type(values[0])
+    own = [*map(vars, values)]
     for name in cls.model_fields:
         _check(fields[name], map(itemgetter(name), own), survey)
     for name in cls.__private_attributes__:

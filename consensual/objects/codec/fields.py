@@ -216,7 +216,8 @@ class Field:
             return self.values_form.read(text, rules)
         if mark is Mark.MIXED and not rules.purpose.is_new:
             return self._mixed_form.read(text, rules)
-        odd, state = self.odd_default, decode(text)
+        odd = self.odd_default
+        state = decode(text)
         if odd is not None and odd.mark is mark and odd.text == encode(state):
             return deepcopy(odd.value)
         if rules.purpose.is_new or rules.purpose.is_migrating or mark in (Mark.DEFAULT, Mark.NONE):

@@ -132,7 +132,8 @@ class Form:
     omits_defaults = False  # msgspec's encoder leaves out the fields that have their defaults
 
     def __init__(self, annotation: Any, name: str) -> None:
-        self.annotation, self.name = annotation, name
+        self.annotation = annotation
+        self.name = name
 
     def __repr__(self) -> str:
         return f'{type(self).__name__}({self.name})'
@@ -195,7 +196,8 @@ class Form:
     @cached_property
     def tree(self) -> list['Form']:
         """This form and all in it, each once. Raises like `parts`."""
-        forms, seen = [self], {self}
+        forms = [self]
+        seen = {self}
         for form in forms:  # it grows meanwhile
             for part in form.parts:
                 if part not in seen:

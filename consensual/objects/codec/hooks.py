@@ -58,7 +58,8 @@ class Undo:
     """Remembers the values of fields before the hooks of their record run."""
 
     def __init__(self, values: dict[Field, Any], rules: Rules) -> None:
-        self._values, self._rules = values, rules
+        self._values = values
+        self._rules = rules
         self._steps: dict[Field, list[Callable[[], object]]] = {}
         self._texts: dict[Field, bytes] = {}
         for field, value in values.items():

@@ -124,7 +124,8 @@ def substitute(annotation: Any, type_: Any) -> Any:
 
 def rewrite(annotation: Any, change: Callable[[Any], Any]) -> Any:
     """Return an annotation with `change` applied to all types in it; itself if none changes."""
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if origin is None or origin is Literal:
         return change(annotation)
     count = 1 if origin is Annotated else len(arguments)

@@ -158,7 +158,8 @@ class StoredModel:
 
     def dump(self, model: Any) -> Any:
         """Return what is stored for a model."""
-        values, names = vars(model), model.__pydantic_fields_set__
+        values = vars(model)
+        names = model.__pydantic_fields_set__
         flags: dict[str, bool] = {}
         fields: dict[str, Any] = {'model__set': flags}
         for name in self._fields:

@@ -490,7 +490,8 @@ class StructRecord(ConstructedRecord):
     def __init__(self, annotation: Any, find: FindForm) -> None:
         super().__init__(annotation, find)
         config = self.cls.__struct_config__
-        self.is_array, self.omits_defaults = config.array_like, config.omit_defaults
+        self.is_array = config.array_like
+        self.omits_defaults = config.omit_defaults
         self.ignores_fields = not config.forbid_unknown_fields
         self.tag = None if config.tag is None else (config.tag_field, config.tag)
         self.kinds = frozenset({'array' if self.is_array else 'object'})
@@ -549,7 +550,8 @@ class DictRecord(Record):
     def write(self, value: Any, rules: Rules) -> Any:
         """See `Form.write`. The keys keep their order."""
         self._check_class(value, rules)
-        fields, state = self.fields, {}
+        fields = self.fields
+        state = {}
         if not value.keys() <= fields.keys():
             unknown = next(key for key in value if key not in fields)
             raise Misfit(f' has the key {unknown!r:.200}, which {self.name} does not have')

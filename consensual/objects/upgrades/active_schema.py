@@ -38,7 +38,8 @@ class ActiveSchema:
     """
 
     def __init__(self, own: str, active: str) -> None:
-        self.own, self.active = decode(add_commands(own, active)), decode(active)
+        self.own = decode(add_commands(own, active))
+        self.active = decode(active)
         # An object without attributes may have become a mere holder of parts.
         self._lacks_root = '' in self.active.state.keys() - self.own.state.keys()
         if self._lacks_root:
@@ -89,13 +90,15 @@ class ActiveSchema:
 
     def downgrade_result(self, command: str, result: Any) -> Any:
         """Return the result of a command, as JSON types, without what is not active yet."""
-        own, active = self.own.commands[command].result, self.active.commands[command].result
+        own = self.own.commands[command].result
+        active = self.active.commands[command].result
         return self._lenient.narrow(result, own, active)
 
     @cached_property
     def has_whole_state(self) -> bool:
         """Whether `downgrade_state` would change nothing."""
-        own, active = self.own.state, self.active.state
+        own = self.own.state
+        active = self.active.state
         return not active or (
             own.keys() == active.keys()
             and not self._lacks_root
@@ -129,7 +132,8 @@ class ActiveSchema:
         record = self.active.state[prefix]
         if record is None:
             return view
-        own, active = _types_in(self.own, self.own.state[prefix]), _types_in(self.active, record)
+        own = _types_in(self.own, self.own.state[prefix])
+        active = _types_in(self.active, record)
         return Divided(
             (name, self._downgrade_lazily(value, own[name], active[name]))
             for name, value in view.items()
@@ -157,7 +161,8 @@ class ActiveSchema:
         for name in path.removeprefix(prefix).split('.'):
             if not isinstance(active, int) or name not in _types_in(self.active, active):
                 return None
-            own, active = _types_in(self.own, own)[name], _types_in(self.active, active)[name]
+            own = _types_in(self.own, own)[name]
+            active = _types_in(self.active, active)[name]
         return partial(self._lenient.narrow, new=own, old=active)
 
     def find_changes(self, later: 'ActiveSchema') -> Iterator[tuple[str, str, Downgrade | None]]:

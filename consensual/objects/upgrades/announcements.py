@@ -64,7 +64,8 @@ class Programs:
 
     def _compare(self) -> None:
         """Compute `nodes_without` and `nodes_lacking` from the announcements."""
-        having, self.nodes_lacking = {}, {}
+        having = {}
+        self.nodes_lacking = {}
         for node, names in self._commands.items():
             if not node.endswith(LACKS):
                 having[node] = names

@@ -153,9 +153,13 @@ class Description:
         if key in self._positions:
             return self._positions[key]
         position = self._add(key, None)  # now, because the class can contain itself
-        fields, is_array, tag = [], False, None
+        fields = []
+        is_array = False
+        tag = None
         if form is not None:
-            self.classes[position], is_array, tag = form.declared, form.is_array, form.tag
+            self.classes[position] = form.declared
+            is_array = form.is_array
+            tag = form.tag
             for name in form.fields if is_array else sorted(form.fields):
                 field = form.fields[name]
                 default = _text_of_field(field, form if tagged is None else None)

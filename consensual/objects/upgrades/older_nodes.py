@@ -53,7 +53,8 @@ class ArgumentFields:
         """
         rules = CURRENT
         if FLAG in fields:
-            text, rules = self._without_marks(text), LEGACY
+            text = self._without_marks(text)
+            rules = LEGACY
             if len(fields) == 1:
                 return text
         complete = json.decode(self._packer.describe(self._packer.restore(text, rules), rules))

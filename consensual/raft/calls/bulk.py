@@ -112,7 +112,9 @@ class Round:
     __slots__ = 'actions', 'is_complete', 'outcomes', 'size', 'texts'
 
     def __init__(self, actions: list[str], texts: list[str], *, is_complete: bool = False) -> None:
-        self.actions, self.texts, self.is_complete = actions, texts, is_complete
+        self.actions = actions
+        self.texts = texts
+        self.is_complete = is_complete
         self.size = sum(map(len, actions)) + sum(map(len, texts))
         self.outcomes: list[Outcome] = []
 
@@ -127,7 +129,8 @@ class _Bulk(Generic[R]):
     _is_started = True  # until `__init__` has succeeded
 
     def __init__(self, send: SendRound, timeout: float) -> None:
-        self._send, self._timeout = send, timeout
+        self._send = send
+        self._timeout = timeout
         self._length = 1
         self._fastest = inf  # the seconds of the fastest round
         self._ready: deque[CommandOutcome[R]] = deque()
@@ -169,13 +172,15 @@ class _Bulk(Generic[R]):
     def _start_round(self) -> None:
         self._actions: list[str] = []
         self._texts: list[str] = []
-        self._size, self._is_complete = 0, True
+        self._size = 0
+        self._is_complete = True
 
     def _add(self, command: Any) -> bool:
         """Add an item to the next round; return whether that has room for another one."""
         self._unsent.append(command)
         if type(command) is PreparedCommand:
-            action, parameters = command.action, command.parameters
+            action = command.action
+            parameters = command.parameters
         elif (
             isinstance(command, tuple | list) and len(command) == 2 and isinstance(command[0], str)
         ):
@@ -228,7 +233,8 @@ class _Bulk(Generic[R]):
                 try:
                     value = command.convert(value)
                 except Exception as raised:  # noqa: BLE001 - the outcome of this command only
-                    value, failure = None, raised
+                    value = None
+                    failure = raised
             elif isinstance(failure, ProcessorFailed) and type(command) is PreparedCommand:
                 failure = command.convert_failure(failure)
             self._ready.append(CommandOutcome(index, command, failure, value))
@@ -246,7 +252,9 @@ class _Bulk(Generic[R]):
             self._length = min(MAX_LENGTH, ceil(len(outcomes) * factor))
 
     def _fail(self, error: BaseException) -> None:
-        self._error, self._is_over, self._is_failed = error, True, True
+        self._error = error
+        self._is_over = True
+        self._is_failed = True
 
     @property
     def _has_work(self) -> bool:
@@ -331,7 +339,8 @@ class BulkCall(_Bulk[R]):
             return
         clock = get_running_loop().time
         round_ = self._in_flight = self._take_round()
-        start, failure = clock(), None
+        start = clock()
+        failure = None
         try:
             await self._send(round_, self._timeout)
         except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
@@ -352,7 +361,8 @@ class BulkCall(_Bulk[R]):
         except StopAsyncIteration:
             self._is_over = True
         except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
-            self._error, self._is_over = self._error or error, True
+            self._error = self._error or error
+            self._is_over = True
         return None
 
 
@@ -369,7 +379,8 @@ class BlockingBulkCall(_Bulk[R]):
         timeout: float,
         run: Callable[[Coroutine[Any, Any, None]], None],
     ) -> None:
-        self._commands, self._run = iter(commands), run
+        self._commands = iter(commands)
+        self._run = run
         super().__init__(send, timeout)
 
     def __iter__(self) -> Self:
@@ -394,7 +405,8 @@ class BlockingBulkCall(_Bulk[R]):
         return self._ready.popleft()
 
     def _run_round(self) -> None:
-        round_, start = self._take_round(), monotonic()
+        round_ = self._take_round()
+        start = monotonic()
         is_running = False
 
         async def send() -> None:

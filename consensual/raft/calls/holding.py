@@ -48,7 +48,8 @@ class Canceller:
 
     def __init__(self, task: Task[Any], subject: str) -> None:
         self.count = 0
-        self._task, self._subject = task, subject
+        self._task = task
+        self._subject = subject
         self._timer = Timer(task.get_loop(), self._cancel_again)
 
     def cancel(self) -> None:

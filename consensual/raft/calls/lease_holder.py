@@ -155,7 +155,9 @@ class LeaseHolder:
         make_name: Callable[[], str],
         can_retry: Callable[[ConsensualError], bool] = is_temporary,
     ) -> None:
-        self._execute, self.make_name, self.can_retry = execute, make_name, can_retry
+        self._execute = execute
+        self.make_name = make_name
+        self.can_retry = can_retry
         self._names: dict[float, str] = {}  # of the groups that new leases join, by `ttl`
         self._groups: dict[tuple[str, int], _Group] = {}  # those with users, unless they are lost
         self._opening = 0  # the number of attempts to open a lease that are on their way
@@ -222,12 +224,14 @@ class LeaseHolder:
         on_loss: returns the error to raise if the lease was not renewed in time.
         """
         clock = get_running_loop().time
-        earlier, has_succeeded = self._follow(clock() - _spare_time(ttl)), False
+        earlier = self._follow(clock() - _spare_time(ttl))
+        has_succeeded = False
         lease, group = self._take_spare(ttl) or await self._open(ttl)
         holding = Holding(
             subject, lambda: group.deadline, lambda: group.explain(on_loss(lease), clock())
         )
-        group.blocks[lease], self._is_reusable[lease] = holding, False
+        group.blocks[lease] = holding
+        self._is_reusable[lease] = False
         try:
             with holding:
                 yield Lease(lease), holding
@@ -287,7 +291,8 @@ class LeaseHolder:
     async def _open(self, ttl: float) -> tuple[int, _Group]:
         """Return a new lease and its group, however long the cluster has no leader."""
         clock = get_running_loop().time
-        slow_attempts, has_warned = 0, False
+        slow_attempts = 0
+        has_warned = False
         while True:
             sent_at = clock()
             attempt = self.start(self._try_to_open(ttl))
@@ -361,7 +366,8 @@ class LeaseHolder:
 
     def _change_loop(self) -> None:
         """Give up the groups of an earlier event loop, which was closed while it had some."""
-        self._loop, self._timer = get_running_loop(), None
+        self._loop = get_running_loop()
+        self._timer = None
         for group in self._groups.values():
             group.is_lost = True
             self._retire(group.name, group.ttl)
@@ -408,7 +414,8 @@ class LeaseHolder:
 
     async def _renew(self, groups: list[_Group]) -> None:
         clock = get_running_loop().time
-        sent_at, names = clock(), [group.name for group in groups]
+        sent_at = clock()
+        names = [group.name for group in groups]
         try:
             seconds = min(group.ttl for group in groups) / 3
             ids = await self._execute(RENEW_LEASES, names, timeout=seconds)

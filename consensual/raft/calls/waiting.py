@@ -88,7 +88,10 @@ class QueryResults:
     """
 
     def __init__(self, next_result: NextResult, name: str, text: str, timeout: float) -> None:
-        self._next_result, self._name, self._text, self._timeout = next_result, name, text, timeout
+        self._next_result = next_result
+        self._name = name
+        self._text = text
+        self._timeout = timeout
         self._seen = ''
 
     def __aiter__(self) -> Self:
@@ -175,7 +178,8 @@ class _LocalLine:
 
     def _admit(self, *, is_checked: bool = False) -> None:
         """Wake callers in one iteration of the event loop, so that they share an entry."""
-        self._is_scheduled, window = False, 1
+        self._is_scheduled = False
+        window = 1
         if self.streak >= 2:
             window = min(self.streak + 1, MAX_WINDOW)
             is_checked = is_checked or self.loop.time() < self.trusted_until
@@ -228,8 +232,11 @@ class Conditions:
         find_overtime: Callable[[], float] = lambda: inf,
         trust_time: float = 0.0,
     ) -> None:
-        self._next_result, self._timeout, self._can_retry = next_result, timeout, can_retry
-        self._find_overtime, self._trust_time = find_overtime, trust_time
+        self._next_result = next_result
+        self._timeout = timeout
+        self._can_retry = can_retry
+        self._find_overtime = find_overtime
+        self._trust_time = trust_time
         self._lines: dict[Hashable, _LocalLine] = {}
         # Lines with a streak and no caller, by the hashes of their keys: a key can have 1 MiB.
         self._idle: OrderedDict[int, _LocalLine] = OrderedDict()
@@ -294,7 +301,8 @@ class Conditions:
         raise TimeoutError(f'{failure}: its condition did not hold within {call.timeout:g} s')
 
     def _open_line(self, key: Hashable, timeout: float | None) -> _LocalLine:
-        line, loop = self._idle.pop(hash(key), None), get_running_loop()
+        line = self._idle.pop(hash(key), None)
+        loop = get_running_loop()
         if line is None or line.loop is not loop or line.left_at + STREAK_TIME < loop.time():
             line = _LocalLine()
         if timeout is not None:  # in an outage, it can interrupt a check, but not a command
@@ -305,7 +313,8 @@ class Conditions:
     def _close_line(self, key: Hashable) -> None:
         line = self._lines.pop(key)
         if line.streak and not line.is_blocked and not line.is_split:
-            line.left_at, self._idle[hash(key)] = line.loop.time(), line
+            line.left_at = line.loop.time()
+            self._idle[hash(key)] = line
             if len(self._idle) > MAX_STREAKS:
                 self._idle.popitem(last=False)
 
@@ -378,12 +387,14 @@ class Conditions:
             try:
                 seen = await self._check(call, seen)
             except ClusterError as error:
-                line.is_blocked, line.streak = True, 0
+                line.is_blocked = True
+                line.streak = 0
                 await self._pause_after(error)
                 continue
             line.is_blocked = seen not in (HOLDS, HOLDS_FOR_OTHERS)
             if has_waited or seen != HOLDS:
-                line.streak, line.error = 0, None
+                line.streak = 0
+                line.error = None
         line.trusted_until = line.loop.time() + self._trust_time
 
     async def _check(self, call: _Call, seen: str) -> str:

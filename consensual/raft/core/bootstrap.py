@@ -235,7 +235,8 @@ def handle_reply(state: State, request: Discover | ChangeMembership, reply: Repl
 
     A reply to a request that this node sent before it erased its data does not count.
     """
-    discovery, node_id = state.discovery, request.route.receiver
+    discovery = state.discovery
+    node_id = request.route.receiver
     if request.route.sender_incarnation != state.incarnation or not is_discovering(state):
         return
     if isinstance(reply, Refused):
@@ -275,7 +276,8 @@ def _handle_rejection(state: State, node_id: NodeId, reply: Refused) -> None:
 
 def _leave_lost_cluster(state: State, request: Discover, reply: DiscoverReply) -> None:
     """Erase this node's data if the reply shows that its cluster can never be bootstrapped."""
-    node_id, is_other = request.route.receiver, reply.cluster_id not in ('', state.cluster_id)
+    node_id = request.route.receiver
+    is_other = reply.cluster_id not in ('', state.cluster_id)
     # The configuration may have changed since the request was sent. So compare the reply with the
     # incarnation that the request named, not with the one in the configuration now.
     if is_other or reply.route.sender_incarnation != request.incarnation:
@@ -423,7 +425,8 @@ def advance_bootstrap(state: State, leader: Leader) -> bool:
 
     Before each mark, every voter must have the latest configuration on disk.
     """
-    change, index = state.latest_configuration.change, state.latest_configuration.index
+    change = state.latest_configuration.change
+    index = state.latest_configuration.index
     if change.founding is None or not change.configuration.is_stable or change.peers_to_join:
         return False
     if state.durability.durable_index < index or _voters_behind(state, leader):
@@ -497,7 +500,8 @@ def _obstacle_of_list(state: State) -> str:
     """Return why no cluster may be bootstrapped with this node's list; '' if one may."""
     if joins_as_replica(state):
         return f'{state.id} is a replica, and none of its peers is in a cluster that it can join'
-    listed, expected = _listed(state), state.settings.expected_voters
+    listed = _listed(state)
+    expected = state.settings.expected_voters
     names = ', '.join(listed) or 'none'
     if expected and len(listed) > expected:
         return (

@@ -44,7 +44,8 @@ def pack(
     """Return the payloads in the same order, with batches instead of consecutive commands."""
     groups: list[list[Command] | Proposal] = []
     group: list[Command] = []
-    size, expected = 0, None
+    size = 0
+    expected = None
     for payload in payloads:
         # A command in session 0 is a marker, which is never applied; see
         # `driver.background.verification`.
@@ -56,7 +57,8 @@ def pack(
         # If the command continues the group, these are the numbers of the group's first command.
         numbers = payload.session, payload.lowest_pending, payload.sequence - len(group)
         if numbers != expected or size > max_size or len(group) == max_length:
-            size, group = len(payload.parameters), []
+            size = len(payload.parameters)
+            group = []
             expected = payload.session, payload.lowest_pending, payload.sequence
             groups.append(group)
         group.append(payload)

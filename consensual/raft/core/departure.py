@@ -156,4 +156,5 @@ def _await_readmission(state: State) -> None:
     terms.become_detached(state)
     state.renew_incarnation()
     state.awaits_readmission = True
-    state.discovery, state.obstacles = Discovery(), []
+    state.discovery = Discovery()
+    state.obstacles = []

@@ -103,7 +103,8 @@ class Durability:
         # `log_changed(1)` makes sure that no entry of the write in progress counts as durable. It
         # also marks the whole log for writing, but only the entries after the snapshot are left.
         self.log_changed(1)
-        self._dirty_from, self.durable_index = index + 1, durable_index
+        self._dirty_from = index + 1
+        self.durable_index = durable_index
 
     def log_erased(self) -> None:
         """Erase the stored log and the snapshot in the next write.
@@ -154,9 +155,11 @@ class Durability:
         new_snapshot = log_start = new_hard_state = None
         if self._snapshot_changed:
             self._snapshot_changed = False
-            new_snapshot, log_start = snapshot, log.first_index
+            new_snapshot = snapshot
+            log_start = log.first_index
         if self._hard_state_changed:
-            self._hard_state_changed, self._hard_state_number = False, self._last_number
+            self._hard_state_changed = False
+            self._hard_state_number = self._last_number
             new_hard_state = hard_state
         return Write(
             self._last_number, new_hard_state, first, entries, new_snapshot, log_start, release

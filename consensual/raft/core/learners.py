@@ -118,7 +118,8 @@ def handle_inquire_reply(
 
     reply: None if the call failed. The next heartbeat repeats the Inquire.
     """
-    leader, node_id = state.role, request.route.receiver
+    leader = state.role
+    node_id = request.route.receiver
     if not isinstance(leader, Leader) or request.route.cluster_id != state.cluster_id:
         return
     attachment = leader.attachment
@@ -278,7 +279,8 @@ def _add_learners(state: State, leader: Leader) -> bool:
             fail_attachment(state, leader, NodeUnreachable, text)
         return False
     leader.attachment = None
-    old, added = state.configuration, attachment.identified
+    old = state.configuration
+    added = attachment.identified
     # A learner that lost its data is replaced: the learner b2 by b3.
     others = tuple(member for member in old.learners if member.id not in added)
     new = Configuration(old.voters, (), others + tuple(added.values()), old.replicas)
@@ -426,7 +428,8 @@ def _readmit_lost_members(state: State, leader: Leader) -> None:
     members = state.configuration.members
     known = {member.incarnation for member in members}
     for progress in returned:
-        member, incarnation = progress.member, progress.replying_as
+        member = progress.member
+        incarnation = progress.replying_as
         # Skip a member that an operator detached meanwhile, and an incarnation that was added
         # already or was rejected.
         if (

@@ -309,20 +309,23 @@ class Log:
         """Drop the entries up to `base_index`; keep the term and the time of that one (§7)."""
         if base_index == self.base_index:
             return
-        term, self._base_time = self.term_at(base_index), self.time_at(base_index)
+        term = self.term_at(base_index)
+        self._base_time = self.time_at(base_index)
         dropped = base_index - self.base_index
         del self._entries[:dropped]
         del self._sizes[:dropped], self._counts[:dropped]
         # Replace the items of all terms up to the base's term by one item. Example: with the terms
         # 1, 1, 4, 4 from index 1 on, `compact(3)` leaves `_terms` [4] and `_term_starts` [3].
         later = bisect_right(self._terms, term)
-        self._terms[:later], self._term_starts[:later] = [term], [base_index]
+        self._terms[:later] = [term]
+        self._term_starts[:later] = [base_index]
         self.base_index = base_index
         self.first_index = base_index + 1
 
     def replace(self, base_index: int, base_term: int, base_time: float) -> None:
         """Drop all entries; the next one to be appended follows `base_index`."""
-        self.base_index, self._base_time = base_index, base_time
+        self.base_index = base_index
+        self._base_time = base_time
         self.first_index = base_index + 1
         self.last_index = base_index
         self._entries: list[Entry] = []

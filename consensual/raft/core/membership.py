@@ -113,7 +113,8 @@ def _start_change(
 
 
 def _detachment_of(state: State, request: ChangeMembership, deadline: float) -> PendingDetachment:
-    name, index = request.request, state.log.last_index
+    name = request.request
+    index = state.log.last_index
     if request.promote:
         deadline = min(deadline, state.now + PROMOTION_PATIENCE * state.settings.election_timeout)
         return PendingDetachment(name, request.promote, index, deadline, kind='promote')
@@ -218,7 +219,8 @@ def is_changing(state: State, leader: Leader, request: ChangeMembership) -> bool
     learners yet block only other attachments. Replicas that come and go block nothing: the change
     is accepted, and `advance_change` starts it when their configuration is committed.
     """
-    attachment, latest = leader.attachment, state.latest_configuration
+    attachment = leader.attachment
+    latest = state.latest_configuration
     return (
         state.configuration.is_joint
         or (latest.index > state.commit_index and latest.change.request != REPLICA_CHANGE)
@@ -301,7 +303,8 @@ def remove_silent_voter(state: State, leader: Leader) -> None:
 
     Called before each heartbeat. The change is the same as one that an operator requests.
     """
-    settings, configuration = state.settings, state.configuration
+    settings = state.settings
+    configuration = state.configuration
     if not settings.remove_after or len(configuration.voters) <= settings.expected_voters:
         return
     is_busy = leader.detachment is not None or leader.transfer is not None
@@ -316,7 +319,8 @@ def remove_silent_voter(state: State, leader: Leader) -> None:
         f'{state.id} removes {node_id}, which has not replied for {settings.remove_after:g} s'
     )
     replication.append_no_op(state)
-    index, deadline = state.log.last_index, state.now + 2 * settings.election_timeout
+    index = state.log.last_index
+    deadline = state.now + 2 * settings.election_timeout
     request = f'removal of the silent voter {node_id} after entry {index}'
     leader.detachment = PendingDetachment(request, [node_id], index, deadline, is_automatic=True)
 

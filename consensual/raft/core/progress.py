@@ -203,7 +203,8 @@ class Progress:
 
     def record_reply(self, number: int, now: float) -> None:
         """Note that the peer replied, in the leader's term, to the message with that number."""
-        self.last_reply_at, self.has_replied = now, True
+        self.last_reply_at = now
+        self.has_replied = True
         self.silent_since = now
         self.last_acked_number = max(self.last_acked_number, number)
 
@@ -220,7 +221,8 @@ class Progress:
         self.next_index = max(self.next_index, self.match_index + 1)
         # A snapshot is sent to its end, unless the peer already has all entries that it covers.
         if self.outgoing is None or self.match_index >= self.outgoing.snapshot.index:
-            self.flow, self.outgoing = Flow.REPLICATE, None
+            self.flow = Flow.REPLICATE
+            self.outgoing = None
 
     def can_commit(self, commit_index: int) -> bool:
         """Return whether the peer can commit more if it is sent this commit index.

@@ -89,7 +89,8 @@ def handle_inquire_reply(
     Only an operator's request fails because of the node's version. Otherwise nobody would see the
     error. The replica is added then, and stops with that error when it receives the log.
     """
-    attachment, node_id = leader.joining[request.request], request.route.receiver
+    attachment = leader.joining[request.request]
+    node_id = request.route.receiver
     if node_id not in attachment.awaiting_reply:
         return None
     attachment.awaiting_reply.discard(node_id)

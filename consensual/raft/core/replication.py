@@ -214,7 +214,8 @@ def _send_one(state: State, leader: Leader, progress: Progress) -> None:
     The message is empty for a peer that is silent or full, that is being sent a snapshot, or that
     has too many entries in flight.
     """
-    log, in_flight = state.log, progress.in_flight
+    log = state.log
+    in_flight = progress.in_flight
     if progress.next_index < log.first_index:
         progress.skip_compacted(log.first_index, state.snapshot)
     first = progress.next_index
@@ -255,7 +256,8 @@ def _send_one(state: State, leader: Leader, progress: Progress) -> None:
     in_flight.add(
         leader.last_message_number, log.size(first, last) if last >= first else 0, state.now
     )
-    progress.last_sent_number, progress.sent_commit = leader.last_message_number, commit
+    progress.last_sent_number = leader.last_message_number
+    progress.sent_commit = commit
     progress.needs_message = progress.can_probe = False
     if progress.flow is Flow.REPLICATE and last >= first:
         progress.next_index = last + 1  # assume success, so that the next message can follow
@@ -308,7 +310,8 @@ def handle_append_entries_reply(
         elif is_first:
             _back_up_next_index(state, progress, request, reply)
     elif isinstance(reply, WriteInProgress):
-        progress.last_reply_at, progress.has_replied = state.now, True
+        progress.last_reply_at = state.now
+        progress.has_replied = True
         progress.pressure = reply.pressure
         progress.advance_match_index(reply.durable_index)
     elif is_first:
@@ -415,7 +418,8 @@ def handle_append_entries(state: State, call: RequestId, request: AppendEntries)
     # A new leader's clock may be behind the old leader's. Follow the new clock anyway: with the old
     # leader's time, this node would end leases too early if it became the leader.
     state.clock_offset = request.leader_time - state.now
-    log, previous = state.log, request.prev_log_index
+    log = state.log
+    previous = request.prev_log_index
     if not _has_previous_entry(log, request):
         # The hint tells the leader where to probe next; see `_back_up_next_index`.
         hint = log.last_index_of_term_at_most(request.prev_log_term, min(previous, log.last_index))

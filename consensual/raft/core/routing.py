@@ -120,7 +120,8 @@ def check_membership(state: State, request: RequestVote | RequestPreVote) -> Ref
     The detail of the rejection is the incarnation with which the sender's node is a member now,
     `WAS_REPLICA`, or ''.
     """
-    committed, log = state.committed_configuration, state.log
+    committed = state.committed_configuration
+    log = state.log
     term, index = request.configuration_term, request.configuration_index
     is_as_new = (committed.term, committed.index) >= (term, index)
     # The log shows whether the sender's configuration was lost. Example: the entries up to 20 are

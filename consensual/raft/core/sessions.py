@@ -40,7 +40,8 @@ def acknowledge(session_id: int, newest: int) -> Command:
 
     newest: the number of the last command whose outcome is dropped.
     """
-    sequence, lowest_pending = newest, newest + 1
+    sequence = newest
+    lowest_pending = newest + 1
     return Command(session_id, sequence, lowest_pending, '@acknowledge', 'null')
 
 

@@ -41,7 +41,9 @@ def is_due(state: State, applied_index: int, batched: int = 0) -> bool:
 
     batched: how many more commands than entries were applied so far; see `Sessions.batched`.
     """
-    log, last_snapshot, covered = state.log, state.snapshot, state.snapshot_index
+    log = state.log
+    last_snapshot = state.snapshot
+    covered = state.snapshot_index
     if applied_index > state.commit_index:
         return False  # the node was reset, and the driver has yet to reset the state machine
     if _is_before_versions(state, applied_index):
@@ -156,7 +158,8 @@ def _new_base(state: State, snapshot: Snapshot, *, is_agreed: bool) -> int:
     snapshot, or those before a flag that it has retired. For an empty one, dropping entry 1 is
     enough.
     """
-    log, tail_size = state.log, min(MAX_TAIL, state.settings.log_limit or MAX_TAIL)
+    log = state.log
+    tail_size = min(MAX_TAIL, state.settings.log_limit or MAX_TAIL)
     tail = max(
         log.first_index_of_last(state.settings.snapshot_every, snapshot.index) - 1,
         log.first_index_within(snapshot.index, tail_size) - 1,
@@ -223,7 +226,8 @@ def send_chunks(state: State, leader: Leader) -> None:
 def _send_chunk(
     state: State, leader: Leader, progress: Progress, outgoing: OutgoingSnapshot
 ) -> None:
-    snapshot, offset = outgoing.snapshot, outgoing.offset
+    snapshot = outgoing.snapshot
+    offset = outgoing.offset
     end = min(offset + state.settings.chunk_limit, len(snapshot.data))
     source = streamed_data(snapshot.data)
     data = snapshot.data[offset:end] if source is None else b''

@@ -106,7 +106,8 @@ def create_cluster(state: State, change: Reconfiguration) -> None:
     term = state.current_term
     state.enter_term(first_term_after(term) if state.log.last_index else term + 1)
     state.cluster_id = new_cluster_id(state)
-    state.is_attached, state.awaits_readmission = True, False
+    state.is_attached = True
+    state.awaits_readmission = False
     state.foreign_peer = ''
     state.vote_for(state.id, state.incarnation)
     # Append this before `become_leader`, which would otherwise add the former members as peers.

@@ -183,8 +183,10 @@ def _recovered_log(stored: Stored) -> Log:
 
     Raises `StorageCorrupted` if entries are missing between the snapshot and the log.
     """
-    first, snapshot = stored.first_index, stored.snapshot
-    covered, last = snapshot.index if snapshot is not None else 0, first + len(stored.entries) - 1
+    first = stored.first_index
+    snapshot = stored.snapshot
+    covered = snapshot.index if snapshot is not None else 0
+    last = first + len(stored.entries) - 1
     if first > covered + 1 or last < covered:
         raise StorageCorrupted(
             f'entries are missing in the storage: its snapshot covers the entries up to {covered}, '
@@ -307,7 +309,8 @@ class State:
         self.now = self.write_started_at = now
         self.effects = Effects()
         self.pre_vote_round = 0
-        self.discovery, self.discovery_deadline = Discovery(), now
+        self.discovery = Discovery()
+        self.discovery_deadline = now
         self.obstacles: list[str] = []
         self.is_watched = self.can_compact = False
         self.unreadable_index = 0
@@ -390,7 +393,8 @@ class State:
     def forget_identity(self) -> None:
         """Generate a new incarnation that is not in a cluster, and return to term 0."""
         self.renew_incarnation()
-        self.cluster_id, self.current_term = '', 0
+        self.cluster_id = ''
+        self.current_term = 0
         self.is_attached = self.awaits_readmission = False
 
     def reset(self) -> None:
@@ -401,12 +405,15 @@ class State:
         self.foreign_peer = ''
         self.has_all_configurations = True
         self.durability.log_erased()
-        self.commit_index, self.next_to_apply = 0, 1
-        self.clock_offset, self.led_until = -self.now, 0.0
+        self.commit_index = 0
+        self.next_to_apply = 1
+        self.clock_offset = -self.now
+        self.led_until = 0.0
         self.drop_configurations(1)
         self.forget_identity()
         self.role = Detached()
-        self.discovery, self.obstacles = Discovery(), []
+        self.discovery = Discovery()
+        self.obstacles = []
         self.effects.reset = True
 
     def route_to(self, member: Member) -> Route:
@@ -415,7 +422,8 @@ class State:
 
     def enter_term(self, term: int) -> None:
         """Set the current term to a later one, and clear the vote."""
-        self.current_term, self.voted_for = term, None
+        self.current_term = term
+        self.voted_for = None
         self.durability.hard_state_changed()
 
     def vote_for(self, candidate: NodeId, incarnation: Incarnation) -> None:

@@ -252,7 +252,8 @@ class Lifecycle:
         """Allow another start if this one was cancelled before `_start_run` started."""
         _retrieve_exception(task)
         if self._start_task is task:
-            self._start_task, self.loop = None, self._given_loop
+            self._start_task = None
+            self.loop = self._given_loop
 
     async def _stop_run(self) -> None:
         if self._start_task is not None:
@@ -302,7 +303,8 @@ class Lifecycle:
 
     async def _leave(self, run: Run) -> None:
         """Let a replica without a storage leave. If that fails, the leader removes it later."""
-        state, settings = run.runtime.state, run.runtime.settings
+        state = run.runtime.state
+        settings = run.runtime.settings
         is_replica = state.is_attached and state.configuration.is_replica(state.me)
         if settings.leaves_at_stop and is_replica and state.leader is not None:
             try:

@@ -111,7 +111,8 @@ def _one_per_node(leader: Leader) -> list[Progress]:
 
 def _measure_peer(peer: Progress, state: State, now: float) -> PeerMetrics:
     matched = peer.match_index and count_up_to(peer.match_index, state)
-    chunks, progress = 0, None
+    chunks = 0
+    progress = None
     if peer.outgoing is not None:
         chunks = len(peer.outgoing.in_flight)
         progress = peer.outgoing.received / max(1, len(peer.outgoing.snapshot.data))

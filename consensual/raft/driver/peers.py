@@ -70,7 +70,8 @@ class LateReplies:
 
     def watch(self, peer: NodeId, call: object, cancel: Callable[[], object]) -> None:
         """Keep a call that has timed out; cancel it if a recent one to that peer is still kept."""
-        now, watched = self._loop.time(), self._watched.get(peer)
+        now = self._loop.time()
+        watched = self._watched.get(peer)
         if watched is not None and now - watched.timed_out_at < WATCH_LIMIT * self._timeout:
             cancel()
             return

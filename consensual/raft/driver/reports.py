@@ -141,7 +141,8 @@ class Verification(Struct, frozen=True):
     @property
     def sentences(self) -> list[str]:
         """The result in sentences: one on the states, and one for each unverified member."""
-        agreeing, differing = _join(self.agreeing), _join(self.differing)
+        agreeing = _join(self.agreeing)
+        differing = _join(self.differing)
         if differing and agreeing:
             text = (
                 f'The state of {differing} after log entry {self.index} differs from that of the '
@@ -266,7 +267,8 @@ class MemberReports:
 
     def make(self) -> MemberReport:
         """Return this node's own report."""
-        runtime, state = self._runtime, self._runtime.state
+        runtime = self._runtime
+        state = self._runtime.state
         status = make_status(
             URL(runtime.address.url),
             state.id,
@@ -314,7 +316,8 @@ class MemberReports:
 
     async def collect_by_member(self, *, replicas: bool = True) -> Mapping[Member, MemberReport]:
         """Do the same as `collect`, but return the reports by `Member`."""
-        runtime, me = self._runtime, self._runtime.state.me
+        runtime = self._runtime
+        me = self._runtime.state.me
         configuration = runtime.state.configuration
         members = [
             it for it in configuration.members if replicas or not configuration.is_replica(it)

@@ -192,7 +192,9 @@ def count_up_to(index: int, state: State) -> int:
     Entries that the log has dropped count as one command each.
     """
     # The snapshot says how many more commands than entries it covers.
-    snapshot, log, known = state.snapshot, state.log, state.snapshot_index
+    snapshot = state.snapshot
+    log = state.log
+    known = state.snapshot_index
     count = known + (0 if snapshot is None else read_batched(snapshot.data))
     if index >= known:
         return count + log.count(known + 1, index)

@@ -42,15 +42,19 @@ class Workload(Component):
     """
 
     def __init__(self, loop: AbstractEventLoop, applier: Applier) -> None:
-        self._loop, self._applier = loop, applier
+        self._loop = loop
+        self._applier = applier
         self.costs: dict[str, float] = {}
         self.is_log_full = False
         self._weights: dict[str, float] = {}  # for how many commands each of `costs` stands
         # The groups of entries that are not applied yet, as (last index, time of the commit).
         self._committed: deque[tuple[int, float]] = deque()
         # The present sample: its start, and the number and names of the commands since then.
-        self._started_at, self._count, self._actions = 0.0, 0, set[str]()
-        self._refusals, self._refused_at = 0, -inf
+        self._started_at = 0.0
+        self._count = 0
+        self._actions = set[str]()
+        self._refusals = 0
+        self._refused_at = -inf
 
     def clock(self) -> float:
         """Return the time without the pauses for captures, which timeouts do not count either."""

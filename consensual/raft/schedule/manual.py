@@ -44,7 +44,9 @@ class ManualScheduler(Scheduler):
         active = Program(shape=schema)
         encode_call = None if hooks is None else hooks.encode_call
         super().__init__(handlers, schema, lambda: active, encode_call, self._add_outcome)
-        self.index, self.term, self.time = 0, 1, 0.0
+        self.index = 0
+        self.term = 1
+        self.time = 0.0
         self.changes = changes_of(active)
         self.failures: list[ConsensualError] = []
 

@@ -127,7 +127,8 @@ class Scheduler:
             handler = self._find_handler(name, active)
             parameters.check(name, text, handler.size_limit)
         elif isinstance(action, str) and len(arguments) <= 1 and not keywords:
-            name, handler = action, self._find_handler(action, active)
+            name = action
+            handler = self._find_handler(action, active)
             text = parameters.encode(name, arguments[0] if arguments else None, handler.size_limit)
         else:
             raise InvalidParameters(

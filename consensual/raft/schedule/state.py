@@ -334,7 +334,8 @@ class Schedule:
     def lines(self) -> Iterator[bytes]:
         """Yield the schedule as a JSON array in short lines. Do not change it meanwhile."""
         yield b'['
-        texts, size = [_encode(StoredSerial(self._serial))], 0
+        texts = [_encode(StoredSerial(self._serial))]
+        size = 0
         for record in self._records():
             if len(texts) >= RECORDS_IN_LINE or size >= LINE_SIZE:
                 yield b','.join(texts)

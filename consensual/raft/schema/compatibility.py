@@ -92,10 +92,12 @@ def limit_to_protocol(schema: str, protocol: int) -> str:
 @lru_cache(maxsize=64)
 def add_commands(schema: str, active: str) -> str:
     """Return `schema` with the commands that only `active` has, and with copies of their types."""
-    own, other = decode(schema), decode(active)
+    own = decode(schema)
+    other = decode(active)
     if own.commands.keys() >= other.commands.keys():
         return schema
-    types, positions = [*own.types], dict[int, int]()
+    types = [*own.types]
+    positions = dict[int, int]()
 
     def copy(type_: Any) -> Any:
         if isinstance(type_, tuple):
@@ -266,7 +268,8 @@ class Comparison:
         if isinstance(old, str) or (new, old) in self._seen:
             return ''
         self._seen.add((new, old))
-        record, before = self._new.types[new], self._old.types[old]
+        record = self._new.types[new]
+        before = self._old.types[old]
         if isinstance(record, Enum) or isinstance(before, Enum):
             return _compare_enums(record, before, where)
         return self._compare_records(new, record, before, where)

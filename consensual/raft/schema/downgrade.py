@@ -25,7 +25,8 @@ class Unused(Exception):
 
     def __init__(self, *path: str, value: Any = msgspec.UNSET) -> None:
         super().__init__(*path, value)
-        self.path, self.value = path, value
+        self.path = path
+        self.value = value
 
 
 class _Changes(NamedTuple):
@@ -49,7 +50,9 @@ class Downgrader:
     """
 
     def __init__(self, new: Schema, old: Schema, *, is_strict: bool) -> None:
-        self._new, self._old, self._is_strict = new, old, is_strict
+        self._new = new
+        self._old = old
+        self._is_strict = is_strict
         self._same: dict[tuple[Any, Any], bool] = {}
         self._members: dict[tuple[Any, Any], dict[Any, Any]] = {}
         self._changes: dict[tuple[int, int], _Changes] = {}
@@ -84,7 +87,8 @@ class Downgrader:
         elif isinstance(old, tuple):
             yield from pairs_of(new, old)
         elif isinstance(old, int):
-            record, before = self._new.types[new], self._old.types[old]
+            record = self._new.types[new]
+            before = self._old.types[old]
             if isinstance(record, Enum) or isinstance(before, Enum):
                 if record != before:
                     yield None

@@ -393,7 +393,8 @@ class Reader:
     def stored(self, *, streamed: bool = False) -> Stored | None:
         """Return all stored data; None if nothing was written yet. See `snapshot`."""
         self.meta()  # only checks the table
-        node, stored = self.node(), None
+        node = self.node()
+        stored = None
         if node is not None:
             hard_state, first_index = node
             snapshot = self.snapshot(first_index, streamed=streamed)
@@ -463,9 +464,12 @@ class Reader:
 
     def _data(self, size: int, pieces: range, *, streamed: bool) -> tuple[bytes, int]:
         """Return the value for `Snapshot.data`, and its CRC-32."""
-        chunks, found, checksum = [], 0, 0
+        chunks = []
+        found = 0
+        checksum = 0
         for chunk in self._chunks(pieces):
-            found, checksum = found + len(chunk), crc32(chunk, checksum)
+            found = found + len(chunk)
+            checksum = crc32(chunk, checksum)
             if not streamed:
                 chunks.append(chunk)
         if found != size:
@@ -491,9 +495,11 @@ class Reader:
 
     def entries(self, first_index: int) -> Iterator[Entry]:
         """Yield the entries of the log from `first_index` on, and check that none is missing."""
-        select, entries_of = records.SELECT_LOG, records.entries_of
+        select = records.SELECT_LOG
+        entries_of = records.entries_of
         if self.format == 1:
-            select, entries_of = format_1.SELECT_LOG, format_1.entries_of
+            select = format_1.SELECT_LOG
+            entries_of = format_1.entries_of
         expected = first_index  # the index of the next entry; the rows are sorted by index
 
         def name(row: Row) -> str:

@@ -21,7 +21,8 @@ class OpenFiles:
     """The main file and the write-ahead log of a database that was just opened at `path`."""
 
     def __init__(self, path: Path) -> None:
-        self._path, self._wal = path, wal_of(path)
+        self._path = path
+        self._wal = wal_of(path)
         self._inodes = {file: _inode_of(file) for file in (self._path, self._wal)}
         self._needed = {**self._inodes}  # the files that have the data
 

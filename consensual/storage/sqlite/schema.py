@@ -251,7 +251,8 @@ def log_rows(first_index: int, entries: Sequence[Entry]) -> list[Row]:
         if size >= LOG_ROW_BYTES or end == len(entries):
             data = _encode_entries(entries[start:end])
             rows.append(_with_checksum(first_index + end - 1, data))
-            start, size = end, 0
+            start = end
+            size = 0
     return rows
 
 

@@ -175,7 +175,8 @@ class SQLiteStorage:
             )
         except BaseException:
             # The thread closes and unlocks the file later. The next `load` waits for its end.
-            self._writer, self._previous_writer = None, writer
+            self._writer = None
+            self._previous_writer = writer
             writer.shut_down()
             raise
         return stored

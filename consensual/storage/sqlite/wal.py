@@ -119,7 +119,8 @@ def restore_header(path: Path, page_size: int) -> None:
         if _read_header(file) is not None:
             return
         file.seek(_HEADER.size)
-        frame, page = file.read(_FRAME.size), file.read(page_size)
+        frame = file.read(_FRAME.size)
+        page = file.read(page_size)
         if len(page) < page_size:
             return
         header = _header_before(frame, page)
@@ -259,7 +260,8 @@ def _frames(file: BinaryIO, page_size: int, current_salts: list[int]) -> Iterato
     """Yield all frames of full length from the present position on, valid or not."""
     number = 0
     while True:
-        header, page = file.read(_FRAME.size), file.read(page_size)
+        header = file.read(_FRAME.size)
+        page = file.read(page_size)
         if len(page) < page_size:
             return
         number += 1

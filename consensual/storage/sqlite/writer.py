@@ -260,7 +260,8 @@ class Database:
 
     def check_files(self) -> StorageError | None:
         """If the files have just lost their names, save the data, and return the new `failure`."""
-        files, connection = self._files, self._connection
+        files = self._files
+        connection = self._connection
         if files is None or connection is None or not files.are_lost:
             return None
         self.failure = files.rescue(connection)
@@ -299,7 +300,8 @@ class Database:
 
     def close(self) -> None:
         """Copy the write-ahead log into the main file, then close and unlock the file."""
-        connection, cursor = self._connection, self._cursor
+        connection = self._connection
+        cursor = self._cursor
         self._connection = self._cursor = self._staged = None
         if connection is None:
             return
@@ -361,7 +363,8 @@ class Database:
         if write.snapshot is not None:
             if self._staged is not None:
                 self._lend(write.snapshot, self._staged.pieces)
-            self._snapshot_index, self._staged = write.snapshot.index, None
+            self._snapshot_index = write.snapshot.index
+            self._staged = None
         elif self._erases_snapshot(write):
             self._snapshot_index = self._staged = None  # staged chunks were deleted, too
 
@@ -456,7 +459,8 @@ class Database:
         return piece_id
 
     def _stage(self, data: bytes, count: int) -> bool:
-        cursor, staged = self._open_cursor(), self._staged
+        cursor = self._open_cursor()
+        staged = self._staged
         if staged is None or staged.data is not data:  # start with the first chunk
             first_id = self._next_piece_id()
             staged = self._staged = StagedSnapshot(data, range(first_id, first_id))

@@ -71,8 +71,10 @@ class Journal:
         write: Callable[[Activity], object],
         clock: Callable[[], float],
     ) -> None:
-        self.write, self.clock = write, clock
-        self._process, self._life = process, life
+        self.write = write
+        self.clock = clock
+        self._process = process
+        self._life = life
         self._numbers = count()
 
     def begin(self, kind: str) -> Activity:
@@ -110,7 +112,8 @@ class Journal:
         if isinstance(held, int):
             activity.token = held
         else:
-            activity.token, activity.value = held.token, held.id
+            activity.token = held.token
+            activity.value = held.id
             activity.item, activity.attempt = held.item, held.attempt
         activity.entered = self.clock()
         self.write(activity)

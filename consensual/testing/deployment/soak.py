@@ -52,7 +52,8 @@ class _Deployment:
     """One run. It has only some of the `TOPICS`, so that their callers meet often."""
 
     def __init__(self, simulation: Simulation[World], seconds: float) -> None:
-        self._simulation, self._seconds = simulation, seconds
+        self._simulation = simulation
+        self._seconds = seconds
         self._random = simulation.world.random('deployment')
         self._kinds = [kind for topic in self._random.sample(TOPICS, 4) for kind in topic]
         self._activities: dict[str, Activity] = {}
@@ -90,7 +91,8 @@ class _Deployment:
         return self._simulation.now < self._seconds
 
     def _schedule_faults(self) -> list[ScheduledFault]:
-        simulation, random = self._simulation, self._random
+        simulation = self._simulation
+        random = self._random
         drawn = draw_schedule(random, simulation.names, self._seconds, clients=CLIENTS)
         share = random.choice((0.2, 0.5, 1.0))  # with all faults, few calls succeed
         schedule = []
@@ -110,7 +112,8 @@ class _Deployment:
         holders = [each for each in self._activities.values() if each.entered < each.left == inf]
         if not holders:
             return
-        name, seconds = self._random.choice(holders).process, TTL * self._random.uniform(0.7, 1.6)
+        name = self._random.choice(holders).process
+        seconds = TTL * self._random.uniform(0.7, 1.6)
         if self._random.random() < 0.5:
             faults.Isolate(name, seconds).inject(self._simulation)
         else:
@@ -119,7 +122,8 @@ class _Deployment:
             pause.inject(self._simulation)
 
     def _record_pause(self, pause: faults.Pause) -> None:
-        node, now = find_running(self._simulation, pause.name), self._simulation.now
+        node = find_running(self._simulation, pause.name)
+        now = self._simulation.now
         self._pauses.append((node.name if node else pause.name, now, now + pause.seconds))
 
     def _start_worker(self, host: Any, handle: Any, world: World) -> None:

@@ -69,12 +69,17 @@ class Calls:
     def __init__(
         self, handle: Any, world: Any, journal: Journal, random: Random, news: News, bulk_size: int
     ) -> None:
-        self.handle, self.world, self.journal, self.random = handle, world, journal, random
-        self.news, self._bulk_size = news, bulk_size
+        self.handle = handle
+        self.world = world
+        self.journal = journal
+        self.random = random
+        self.news = news
+        self._bulk_size = bulk_size
 
     def make(self, activity: Activity) -> Any:
         """Return what the method for this activity returns: perhaps a context manager."""
-        world, choice = self.world, self.random.choice
+        world = self.world
+        choice = self.random.choice
         seconds = choice((0.3, 1.0, 5.0))
         holding = {'ttl': TTL, 'timeout': choice((0.0, 0.5, 4.0, 4.0))}
         methods: dict[str, Callable[[], Any]] = {
@@ -208,7 +213,8 @@ def _cancel_somewhere(
             future = work.send(None) if error is None else work.throw(error)
         except StopIteration:
             return
-        remaining, error = remaining - 1, None
+        remaining = remaining - 1
+        error = None
         if remaining == 0:
             if future is not None and random.random() < 0.5:
                 future.add_done_callback(lambda _: task.cancel())  # runs before the task wakes

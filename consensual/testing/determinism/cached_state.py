@@ -37,7 +37,8 @@ async def find_cached_state(make: Callable[[], MethodMachine], calls: Sequence[C
     calls: they have the same effects on a restored replica. Queries are left out: they may fill
         any cache.
     """
-    machine, commands = make(), [call for call in calls if not call.is_query]
+    machine = make()
+    commands = [call for call in calls if not call.is_query]
     memos: set[tuple[type, str]] = set()
     for count, call in enumerate(commands, 1):
         await apply(machine, call)
@@ -84,7 +85,8 @@ async def _is_memo(
 
     count: how many commands it takes to fill it. One replica then gets useless values instead.
     """
-    intact, spoilt = make(), make()
+    intact = make()
+    spoilt = make()
     for call in commands[:count]:
         await apply(intact, call)
         await apply(spoilt, call)

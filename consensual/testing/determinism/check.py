@@ -84,7 +84,8 @@ def check_commands(
 
 def _repeat(call: Call, last: Context) -> Call:
     """Return a call as it is made again after the last one."""
-    index, time = call.context.index + last.index, call.context.time + last.time
+    index = call.context.index + last.index
+    time = call.context.time + last.time
     return call._replace(context=Context(index, 1, time))
 
 

@@ -115,7 +115,8 @@ class HiddenState:
             self._visit_value(field.default_factory)
 
     def _visit_function(self, function: FunctionType) -> None:
-        code, variables = function.__code__, function.__globals__
+        code = function.__code__
+        variables = function.__globals__
         names = _names_in(code)
         self._names |= names
         where = f'{function.__qualname__.rpartition("<locals>.")[2]}()'

@@ -123,7 +123,8 @@ def main() -> None:
     is_another = sys.argv[1:] == ['another host']
     if is_another:
         another_host.imitate()
-    requests, responses = sys.stdin.buffer, os.fdopen(os.dup(1), 'wb')
+    requests = sys.stdin.buffer
+    responses = os.fdopen(os.dup(1), 'wb')
     os.dup2(2, 1)  # what the commands print must not get between the responses
     gc.disable()  # a garbage collection would make each fork copy all memory
     while True:

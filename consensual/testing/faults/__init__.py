@@ -360,7 +360,8 @@ class Detach(Fault, frozen=True):
 
     def inject(self, simulation: Simulation) -> None:
         """See `Fault`."""
-        host, removed = find_running(simulation, self.by), find_running(simulation, self.name)
+        host = find_running(simulation, self.by)
+        removed = find_running(simulation, self.name)
         if host is not None and removed is not None and len(host.status.voters) > 2:
             host.detach_nodes(removed.name)
 

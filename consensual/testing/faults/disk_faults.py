@@ -85,7 +85,8 @@ class LoseDiskTemporarily(Fault, frozen=True):
         if node is None:
             return
         node.crash()
-        old_disk, heals = node.disk, simulation.heals
+        old_disk = node.disk
+        heals = simulation.heals
 
         def start_with_empty_disk() -> None:
             if not node.is_up and node.disk is old_disk:  # no other fault has restarted it
@@ -127,7 +128,8 @@ class LoseDisksInTurn(Fault, frozen=True):
         if node is None:
             return
         node.crash()
-        old_disk, heals = node.disk, simulation.heals
+        old_disk = node.disk
+        heals = simulation.heals
 
         def start_with_empty_disk() -> None:
             if not node.is_up and node.disk is old_disk:  # no other fault has restarted it
@@ -144,10 +146,8 @@ class LoseDisksInTurn(Fault, frozen=True):
         def swap_losses() -> None:  # step 3
             if node.disk is old_disk or simulation.heals != heals:
                 return
-            other, replaced = (
-                find_running(simulation, self.other),
-                {node.name: old_disk.incarnation},
-            )
+            other = find_running(simulation, self.other)
+            replaced = {node.name: old_disk.incarnation}
             if (
                 other
                 and other is not node

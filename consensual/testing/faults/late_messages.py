@@ -53,7 +53,8 @@ class LateMessages:
 
     def stop(self) -> None:
         """Deliver all messages that are held back, and hold back no more."""
-        self._is_stopped, self._simulation.network.intercept = True, None
+        self._is_stopped = True
+        self._simulation.network.intercept = None
         self._release(lambda _: True)
 
     def replace_leader_by_itself(self, submit: Callable[[SimulatedNode], None]) -> None:
@@ -72,7 +73,8 @@ class LateMessages:
 
     def _replace_leader(self, submit: Callable[[SimulatedNode], None]) -> Iterator[float]:
         """Yield the seconds between the steps of `replace_leader_by_itself`."""
-        simulation, random = self._simulation, self._random
+        simulation = self._simulation
+        random = self._random
         leader = simulation.leader
         if leader is None:
             return
@@ -130,7 +132,8 @@ class LateMessages:
                 and type(state.role) is Leader
                 and state.current_term >= self._term
             ):
-                name, self._term = node.name, state.current_term
+                name = node.name
+                self._term = state.current_term
         return name
 
     def _poll(self) -> None:

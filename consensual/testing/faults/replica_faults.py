@@ -31,7 +31,8 @@ class Demote(Fault, frozen=True):
 
     def inject(self, simulation: Simulation) -> None:
         """See `Fault`."""
-        host, voter = find_running(simulation, self.by), find_running(simulation, self.name)
+        host = find_running(simulation, self.by)
+        voter = find_running(simulation, self.name)
         if host is not None and len(host.status.voters) > 2:
             host.demote(self.name if voter is None else voter.name)
 
@@ -77,7 +78,8 @@ def draw_replica_faults(
         (1, lambda: faults.LoseEntries(replica(), random.randint(1, 5), duration())),
     ]
     weights, generators = zip(*kinds, strict=True)
-    schedule, at = [], 0.0
+    schedule = []
+    at = 0.0
     while (at := at + random.expovariate(1.0)) < seconds:
         schedule.append((round(at, 4), random.choices(generators, weights)[0]()))
     return schedule

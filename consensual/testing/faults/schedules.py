@@ -103,7 +103,9 @@ class _FaultGenerator:
         self._member_names = [*names]
         self._all_names = [*names, *spare_nodes]
         self._leader_probability = random.choice((0.1, 0.3, 0.8))
-        name, duration, outage = self._sample_name, self._sample_duration, self._sample_outage
+        name = self._sample_name
+        duration = self._sample_duration
+        outage = self._sample_outage
         member = partial(random.choice, self._member_names)
         any_node = partial(random.choice, self._all_names)
         # For each kind of fault: its weight, and the function that generates one. Reordering the
@@ -188,7 +190,8 @@ class _FaultGenerator:
     def _leader_crashes(self) -> list[AnyFault]:
         if self._sample_bool():
             return [faults.Crash(LEADER, self._sample_outage())]
-        number, is_durable = self._random.randint(1, 3), self._sample_bool()
+        number = self._random.randint(1, 3)
+        is_durable = self._sample_bool()
         return [faults.CrashAtWrite(LEADER, number, is_durable, self._sample_outage())]
 
     def _leader_is_cut_off(self) -> list[AnyFault]:
@@ -275,7 +278,8 @@ class _FaultGenerator:
 
     def _isolate(self) -> faults.Isolate:
         ways = self._random.choice(('both', 'in', 'out'))
-        name, seconds = self._sample_name(), self._sample_duration()
+        name = self._sample_name()
+        seconds = self._sample_duration()
         return faults.Isolate(name, seconds, ways, is_refusing=self._sample_bool())
 
     def _cut_one_way(self) -> faults.CutOneWay:

@@ -320,7 +320,8 @@ class NodeChecker:
         if state.awaits_readmission and self._previous.incarnation not in ('', state.incarnation):
             # The node has lost data. It waits until the leader adds it again, as a new incarnation.
             # This is not a reset: the node keeps its log. But the new incarnation has not voted.
-            self._previous.incarnation, self._previous.vote = state.incarnation, None
+            self._previous.incarnation = state.incarnation
+            self._previous.vote = None
             past.disks[state.incarnation] = self._disk
         is_first = state.incarnation != self._previous.incarnation
         if is_first:
@@ -329,7 +330,8 @@ class NodeChecker:
                 self._applying = self._restoring = None
             self._previous = PreviousTurn(state.incarnation)
             past.disks[state.incarnation] = self._disk
-        previous, configurations = self._previous, self._previous.configurations
+        previous = self._previous
+        configurations = self._previous.configurations
         changed_from = first_change(previous.base_index, previous.log, state.log)
         if effects.restore_snapshot is not None:
             # A snapshot has replaced the log, or both were read from the disk. Check all entries.
@@ -368,9 +370,11 @@ class NodeChecker:
 
     def _remember(self, turn: Turn) -> None:
         """Store the node's state, with which the next turn is compared."""
-        previous, state = turn.previous, turn.state
+        previous = turn.previous
+        state = turn.state
         previous.cluster_id = state.cluster_id
-        previous.term, previous.vote = state.current_term, state.voted_for
+        previous.term = state.current_term
+        previous.vote = state.voted_for
         previous.leads = turn.is_leader
         previous.commit_index = state.commit_index
         previous.durable_index = state.durability.durable_index
@@ -477,10 +481,8 @@ class NodeChecker:
         """Check that all nodes have the same state after `program` was activated."""
         if self.state is None or not self.is_watching:
             return
-        history, own = (
-            self._checker.world_history.clusters[self.state.cluster_id],
-            fingerprint(state),
-        )
+        history = self._checker.world_history.clusters[self.state.cluster_id]
+        own = fingerprint(state)
         first = history.activate(self.last_applied, self.program, own)
         if first != own and not history.is_restored_wrongly:
             self._checker.report(
@@ -497,7 +499,8 @@ class NodeChecker:
         if self.state is None or not self.is_watching or self._applying is not None:
             return
         history = self._checker.world_history.clusters[self.state.cluster_id]
-        last, now = history.state_at(self.last_applied, self.program), fingerprint(state)
+        last = history.state_at(self.last_applied, self.program)
+        now = fingerprint(state)
         if last not in (None, now) and not history.is_restored_wrongly:
             self._checker.report(
                 'applied_is_the_same_everywhere',

@@ -15,7 +15,8 @@ from consensual.testing.invariants.records import Application, command_at, is_ru
 
 def applied_in_order(application: Application) -> str | None:
     """Commands are applied in log order, and their times never decrease (§5.3)."""
-    index, time = application.index, application.applied.time
+    index = application.index
+    time = application.applied.time
     is_further_step = bool(application.applied.step) and index == application.last_index
     if (index > application.last_index or is_further_step) and time >= application.last_time:
         return None
@@ -36,7 +37,8 @@ def applied_is_complete(application: Application) -> str | None:
 
 def applied_is_committed(application: Application) -> str | None:
     """A command that is applied is the committed one at its index (§5.3)."""
-    index, committed = application.index, application.cluster_history.committed
+    index = application.index
+    committed = application.cluster_history.committed
     entry_index, position = application.cluster_history.locate(index)
     if entry_index not in committed:
         return f'applied {_command_text(application)} at index {index}, which is not committed'
@@ -51,7 +53,8 @@ def applied_is_committed(application: Application) -> str | None:
 
 def applied_once(application: Application) -> str | None:
     """A command is applied once, even if retries have put it into the log twice (thesis §6.3)."""
-    history, index = application.cluster_history, application.index
+    history = application.cluster_history
+    index = application.index
     entry_index, position = history.locate(index)
     entry, _ = history.committed.get(entry_index, (None, 0))
     if entry is None or type(entry.payload) is not Command:
@@ -69,7 +72,8 @@ def applied_is_the_same_everywhere(application: Application) -> str | None:
 
     If the result or the state differs, the state machine is not deterministic.
     """
-    index, applied = application.index, application.applied
+    index = application.index
+    applied = application.applied
     first = application.cluster_history.apply(index, applied)  # what the first node applied
     if (first.term, first.time, first.key) != (applied.term, applied.time, applied.key):
         return f'applied {applied} at index {index}, but {first} was applied there first'

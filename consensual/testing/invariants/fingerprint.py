@@ -49,9 +49,12 @@ def difference(before: Any, after: Any) -> str:
     """
     with suppress(TypeError, ValueError, RecursionError):  # as for `fingerprint`
         after = json.loads(json.dumps(after, default=_type_name))
-    place, old, new = '', fingerprint(before), fingerprint(after)
+    place = ''
+    old = fingerprint(before)
+    new = fingerprint(after)
     while True:
-        olds, news = _parts(before), _parts(after)
+        olds = _parts(before)
+        news = _parts(after)
         changed = (key for key in olds | news if _part(olds, key) != _part(news, key))
         key = next(changed, None)
         if key is None:

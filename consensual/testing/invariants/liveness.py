@@ -211,7 +211,8 @@ def _check_nothing_lost(
     """
     history = checker.world_history.clusters[cluster_id]
     for node in members:
-        log, last = state_of(node).log, node.status.applied_index
+        log = state_of(node).log
+        last = node.status.applied_index
         last_command = max((index for index in history.applied if index <= last), default=0)
         if node.life.checker.last_applied < last_command:
             checker.report(

@@ -83,7 +83,8 @@ def voters_change_by_joint_consensus(turn: Turn) -> str | None:
     if turn.changed_from is None or turn.is_new_cluster:
         return None
     for before, index in pairwise(turn.configurations):
-        change, old = _change_at(turn, index), _change_at(turn, before).configuration
+        change = _change_at(turn, index)
+        old = _change_at(turn, before).configuration
         new = change.configuration
         # The configuration of `Node.solo` has one member, and no request belongs to it.
         is_solo = not change.request and len(new.members) == 1
@@ -103,7 +104,8 @@ def only_empty_nodes_join(turn: Turn) -> str | None:
 
     A replica may return with its data, but only as a new incarnation.
     """
-    state, stored = turn.state, turn.disk.hard_state
+    state = turn.state
+    stored = turn.disk.hard_state
     if (
         state.is_attached
         and _has_left(turn.disk, state.incarnation)

@@ -81,7 +81,8 @@ class OutsideInputs:
     def _on_event(self, frame: FrameType, event: str, function: Any) -> None:
         """Record a call of a Python function ('call') or of a built-in `function` ('c_call')."""
         if event == 'call':
-            code, names = frame.f_code, frame.f_globals
+            code = frame.f_code
+            names = frame.f_globals
             if not code.co_filename.startswith(_STANDARD_LIBRARY):
                 self._functions[code] = names
                 if code not in _first_values:
@@ -98,7 +99,8 @@ class OutsideInputs:
 
 def _advice(function: Any) -> str:
     """Return what to use in place of a function whose result differs between nodes, or ''."""
-    owner, name = getattr(function, '__self__', None), function.__name__
+    owner = getattr(function, '__self__', None)
+    name = function.__name__
     is_date = isinstance(owner, type) and issubclass(owner, date)
     if (owner is time and name in CLOCKS) or (is_date and name in ('now', 'utcnow', 'today')):
         return 'use the time of the context'

@@ -45,7 +45,8 @@ def election_safety(turn: Turn) -> str | None:
     """At most one leader can be elected in a given term (§5.2, Figure 3)."""
     if not turn.is_leader:
         return None
-    state, leaders = turn.state, turn.cluster_history.leaders
+    state = turn.state
+    leaders = turn.cluster_history.leaders
     known = leaders.setdefault(state.current_term, state.incarnation)
     if known != state.incarnation:
         return f'is leader of term {state.current_term}, which already had the leader {known}'
@@ -54,7 +55,8 @@ def election_safety(turn: Turn) -> str | None:
 
 def leader_append_only(turn: Turn) -> str | None:
     """A leader never overwrites or deletes entries in its log (§5.3, Figure 3)."""
-    state, previous = turn.state, turn.previous
+    state = turn.state
+    previous = turn.previous
     if turn.changed_from is None or not (turn.is_leader and _was_already_leader(turn)):
         return None
     previous_last_index = previous.base_index + len(previous.log)
@@ -73,7 +75,8 @@ def log_matching(turn: Turn) -> str | None:
     """
     if turn.changed_from is None and not turn.is_new_cluster:
         return None
-    log, entries = turn.state.log, turn.cluster_history.entries
+    log = turn.state.log
+    entries = turn.cluster_history.entries
     first = turn.changed_from if turn.changed_from and not turn.is_new_cluster else 1
     for index in range(max(first, log.first_index), log.last_index + 1):
         # It is enough to compare the entry and the term of the one before. If these are the same in
@@ -93,7 +96,8 @@ def leader_completeness(turn: Turn) -> str | None:
     """The leader of a later term has all committed entries (§5.4, Figure 3)."""
     if not turn.is_leader or turn.state.current_term in turn.cluster_history.leader_logs:
         return None  # a leader is checked once, after its election
-    term, log = turn.state.current_term, turn.state.log
+    term = turn.state.current_term
+    log = turn.state.log
     for index, (entry, committed_in) in turn.cluster_history.committed.items():
         if committed_in < term and not _has(turn, index, entry):
             return f'is leader of term {term} without {entry}, which is committed at index {index}'
@@ -104,10 +108,12 @@ def leader_completeness(turn: Turn) -> str | None:
 
 def state_machine_safety(turn: Turn) -> str | None:
     """No two nodes have different committed entries at the same index (§5.4.3, Figure 3)."""
-    state, history = turn.state, turn.cluster_history
+    state = turn.state
+    history = turn.cluster_history
     checked_up_to = 0 if turn.is_new_cluster else turn.previous.commit_index
     for index in range(max(checked_up_to, state.log.base_index) + 1, state.commit_index + 1):
-        entry, term = state.log.entry_at(index), state.current_term
+        entry = state.log.entry_at(index)
+        term = state.current_term
         known, committed_in = history.committed.get(index, (entry, term))
         if known != entry:
             return f'committed {entry} at index {index}, where {known} is already committed'
@@ -143,7 +149,8 @@ def _later_leader_without(
 
 def one_vote_per_term(turn: Turn) -> str | None:
     """Each server votes for at most one candidate in a given term (§5.2)."""
-    state, previous = turn.state, turn.previous
+    state = turn.state
+    previous = turn.previous
     is_changed = previous.vote is not None and state.voted_for != previous.vote
     if is_changed and state.current_term == previous.term:
         return (
@@ -183,7 +190,8 @@ def leader_has_a_majority_of_votes(turn: Turn) -> str | None:
     """
     if not turn.is_leader or _was_already_leader(turn):
         return None
-    state, votes = turn.state, turn.world_history.votes
+    state = turn.state
+    votes = turn.world_history.votes
 
     def has_voted_for_leader(voter: Member) -> bool:
         candidate = votes.get((voter.incarnation, state.current_term))
@@ -202,7 +210,8 @@ def match_index_is_on_the_peers_disk(turn: Turn) -> str | None:
 
     Not checked if a later term has had a leader, which may have overwritten entries of the peer.
     """
-    role, state = turn.state.role, turn.state
+    role = turn.state.role
+    state = turn.state
     if not isinstance(role, Leader) or turn.is_superseded:
         return None
     for progress in role.peers.values():
@@ -308,7 +317,8 @@ def durable_index_is_on_disk(turn: Turn) -> str | None:
 
     A leader counts itself towards a majority only up to this index (thesis §10.2.1).
     """
-    durable_index, last = turn.state.durability.durable_index, turn.state.log.last_index
+    durable_index = turn.state.durability.durable_index
+    last = turn.state.log.last_index
     if durable_index == turn.previous.durable_index and turn.changed_from is None:
         return None
     if durable_index > last:
@@ -325,7 +335,8 @@ def committed_is_durable_on_a_quorum(turn: Turn) -> str | None:
     The entry must be of the leader's own term (§5.4.2). During joint consensus, a majority of the
     old voters and one of the new voters must have stored it (§6).
     """
-    state, index = turn.state, turn.state.commit_index
+    state = turn.state
+    index = turn.state.commit_index
     if index <= turn.previous.commit_index or index in turn.cluster_history.committed:
         return None  # the commit index is the same, or the entry was committed before
     if not turn.is_leader:
@@ -357,7 +368,8 @@ def recovered_is_what_was_stored(state: State, disk: Disk) -> str | None:
         return None
     if state.hard_state != disk.hard_state:
         return f'recovered {state.hard_state}, but {disk.hard_state} was stored'
-    log, contents = state.log, disk.contents
+    log = state.log
+    contents = disk.contents
     if whole_snapshot(state.snapshot) != contents.snapshot:
         return f'recovered {state.snapshot}, but {contents.snapshot} was stored'
     # If the snapshot covers the first stored entry, the log may start after that entry, and keep
@@ -435,7 +447,8 @@ def _is_majority(electorate: VoterGroups, meets: Callable[[Member], bool]) -> bo
 
 def _was_already_leader(turn: Turn) -> bool:
     """Return whether the node was the leader of its present term and cluster before this turn."""
-    state, previous = turn.state, turn.previous
+    state = turn.state
+    previous = turn.previous
     term_and_cluster = state.current_term, state.cluster_id
     return previous.leads and (previous.term, previous.cluster_id) == term_and_cluster
 

@@ -103,7 +103,8 @@ class ClusterHistory:
         self.key_indices: defaultdict[CommandKey, list[int]] = defaultdict(list)
         self.reported_results: defaultdict[CommandKey, list[object]] = defaultdict(list)
         self.acknowledged: set[int] = set()
-        self.last_restored, self.is_restored_wrongly = '', False
+        self.last_restored = ''
+        self.is_restored_wrongly = False
         self._applied_indexes: list[int] = []  # the keys of `applied`, in ascending order
         self._configuration_indexes: list[int] = []  # of committed entries, in ascending order
         # For each committed batch: the index of its entry, and the index of its last command. The
@@ -390,7 +391,8 @@ def first_change(base_index: int, known: list[Entry], log: Log) -> int | None:
     base_index: the index after which the known entries start.
     known: the entries of the log after the previous turn.
     """
-    known_last, last = base_index + len(known), log.last_index
+    known_last = base_index + len(known)
+    last = log.last_index
     lowest = max(base_index, log.base_index)  # earlier entries are missing on one side
     index = min(known_last, last)
     while index > lowest and known[index - base_index - 1] is not log.entry_at(index):

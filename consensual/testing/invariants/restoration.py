@@ -47,7 +47,8 @@ def find_forgotten_state(
     except Exception as error:  # noqa: BLE001 - an error of the test's code, which is reported
         return f'restore(snapshot()) raised {error!r}'
     for number, index in enumerate(indexes, 1):
-        key, last = applied[index].key, applied[indexes[-1]]
+        key = applied[index].key
+        last = applied[indexes[-1]]
         context = Context(indexes[-1] + number, last.term, last.time + number / 1000)
         expected, again, found = (
             _apply(machine, key, context) for machine in (original, control, restored)

@@ -21,7 +21,8 @@ def snapshot_is_of_what_was_applied(turn: Turn) -> str | None:
     All of these must be the results of committed entries, and the same on every node. A *session*
     keeps the results of one client's commands, so that a retry receives the same result.
     """
-    snapshot, history = turn.state.snapshot, turn.cluster_history
+    snapshot = turn.state.snapshot
+    history = turn.cluster_history
     if snapshot is None or snapshot.index == turn.previous.snapshot_index:
         return None  # there is no new snapshot to check
     index = snapshot.index
@@ -49,7 +50,8 @@ def snapshot_is_of_what_was_applied(turn: Turn) -> str | None:
 
 def _check_data(snapshot: Snapshot, history: ClusterHistory, *, has_versions: bool) -> str | None:
     """Check the state machine's state and the client sessions in a snapshot."""
-    index, checksum = snapshot.index, crc32(whole_data(snapshot.data))
+    index = snapshot.index
+    checksum = crc32(whole_data(snapshot.data))
     if snapshot.checksum != checksum:
         return (
             f'has a snapshot up to index {index} with checksum {snapshot.checksum}, not {checksum}'
@@ -87,7 +89,8 @@ def _drop_error_texts(sessions: list[dict[str, Any]]) -> None:
 
 def snapshots_never_go_back(turn: Turn) -> str | None:
     """A snapshot is replaced only by a later one, and never undoes applied commands (§7)."""
-    state, restore = turn.state, turn.effects.restore_snapshot
+    state = turn.state
+    restore = turn.effects.restore_snapshot
     if state.snapshot_index < turn.previous.snapshot_index:
         return (
             f'has a snapshot up to index {state.snapshot_index}, after one up to index '
@@ -103,7 +106,8 @@ def snapshots_never_go_back(turn: Turn) -> str | None:
 
 def entries_are_dropped_for_a_snapshot(turn: Turn) -> str | None:
     """Entries are removed only if a snapshot covers them, in memory and on the disk (§7)."""
-    state, contents = turn.state, turn.disk.contents
+    state = turn.state
+    contents = turn.disk.contents
     base = state.log.base_index  # the last entry that was removed; 0 if none was
     if base > state.snapshot_index:
         return (
@@ -131,7 +135,8 @@ def matching_tail_is_kept(turn: Turn) -> str | None:
     Such a node does not restore the snapshot, but only advances its commit index. So if a node
     restores a snapshot, its log must not have contained the last entry that the snapshot covers.
     """
-    restore, previous = turn.effects.restore_snapshot, turn.previous
+    restore = turn.effects.restore_snapshot
+    previous = turn.previous
     if restore is None:
         return None
     position = restore.index - previous.base_index - 1  # of that entry in the previous log

@@ -80,7 +80,8 @@ class Search:
         self._unknown = [each for each in in_order if isinstance(each.outcome, Unknown)]
         self.steps = 0
         self._model = model
-        self._step, self._allows = model.step, model.allows
+        self._step = model.step
+        self._allows = model.allows
         self._link_events()
         self._bits = [1 << number for number in range(len(self._unknown))]
         self._twins = _find_twins(self._unknown)
@@ -202,7 +203,8 @@ class Search:
         while frontier:
             state, spent, detour = frontier.popleft()
             for number in range(eligible):
-                bit, twin = self._bits[number], self._twins[number]
+                bit = self._bits[number]
+                twin = self._twins[number]
                 if spent & (bit | twin) != twin:
                     continue  # already taken, or its earlier twin is not taken yet
                 yield None
@@ -260,7 +262,8 @@ class Search:
         """Remove the operation's call and return from the list. They keep their own links."""
         for entry in (call, self._return_of[call]):
             before, after = self._previous[entry], self._next[entry]
-            self._next[before], self._previous[after] = after, before
+            self._next[before] = after
+            self._previous[after] = before
 
     def _relink(self, call: int) -> None:
         """Undo the last `_unlink`, by the links that the two entries have kept."""

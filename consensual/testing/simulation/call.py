@@ -150,7 +150,9 @@ class Call(Generic[Result]):
             self._end(None, ProcessCrashed(f'{self.what}: its process crashed before it returned'))
 
     def _end(self, value: Any, error: BaseException | None) -> None:
-        self._is_done, self._value, self.error = True, value, error
+        self._is_done = True
+        self._value = value
+        self.error = error
         for process, future in self._waiters:
             process.call_soon(_resolve, future)
         for callback in self._callbacks:

@@ -72,7 +72,8 @@ class Clients:
     def _send(self, client: str, random: Random) -> None:
         if self._is_stopped:
             return
-        request, running = self._draw(random), self._simulation.running
+        request = self._draw(random)
+        running = self._simulation.running
         if not running:  # drop this request, and try again later
             return self._schedule_next(client, random)
         node = random.choice(running)

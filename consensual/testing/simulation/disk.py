@@ -101,7 +101,8 @@ class Disk:
         on_crash: called at that moment; must kill the process.
         is_durable: whether the data of that write reaches the disk.
         """
-        self._writes_until_crash, self._planned_crash = number, (is_durable, on_crash)
+        self._writes_until_crash = number
+        self._planned_crash = (is_durable, on_crash)
 
     def stall(self, seconds: float) -> None:
         """Delay all writes that start in the next `seconds` until that time is over."""
@@ -112,7 +113,9 @@ class Disk:
 
         A write that a stall has already delayed still completes late.
         """
-        self.is_full, self._writes_until_crash, self._stalled_until = False, 0, 0.0
+        self.is_full = False
+        self._writes_until_crash = 0
+        self._stalled_until = 0.0
         self._planned_failures.clear()
 
     def unmount(self) -> None:
@@ -121,7 +124,8 @@ class Disk:
         At random, the data of an unfinished write is either all on the disk or all lost.
         """
         write, self._unfinished, self._user = self._unfinished, None, None
-        self.has_failed, self._writes_until_crash = False, 0
+        self.has_failed = False
+        self._writes_until_crash = 0
         self._planned_failures.clear()
         if write is not None and self._random.random() < 0.5:
             self._apply(write)
@@ -230,7 +234,8 @@ def holds(contents: StoredState, index: int, term: int) -> bool:
     entry, so an earlier entry counts if its term is not greater than that. For example, a snapshot
     up to index 9 of term 3 counts as containing index 5 of term 2, but not index 5 of term 4.
     """
-    snapshot, position = contents.snapshot, index - contents.first_index
+    snapshot = contents.snapshot
+    position = index - contents.first_index
     if 0 <= position < len(contents.entries):
         return contents.entries[position].term == term
     if snapshot is None or not 0 < index <= snapshot.index:

@@ -196,7 +196,8 @@ class Network:
 
     def sample_stream_times(self, link: Link, size: int) -> tuple[float, float]:
         """Return the seconds to send `size` bytes on a client's connection, and their latency."""
-        noise, random = self._conditions(link), self._random(link)
+        noise = self._conditions(link)
+        random = self._random(link)
         latency = random.random() * LATENCY + random.random() * noise.delay
         return size / noise.bandwidth if noise.bandwidth else 0.0, latency
 
@@ -246,7 +247,8 @@ class Network:
         A message is lost if its link is cut when it is sent, or when it would arrive. It can also
         be lost at random: see `LinkConditions.drop`.
         """
-        noise, random = self._conditions(link), self._random(link)
+        noise = self._conditions(link)
+        random = self._random(link)
         is_lost = self.sample_loss(link)
         seconds = random.random() * LATENCY
         if noise.delay:
@@ -419,6 +421,7 @@ class NetworkSender(Sender):
         if not self._process.is_alive:
             raise ReceiverUnavailable(f'{self._name} has crashed')
         # The URL of a simulated node has its name in place of host and port.
-        text, reply = _encode(message), self._process.create_future()
+        text = _encode(message)
+        reply = self._process.create_future()
         self._network.send(Exchange(self._name, self._process, url.authority, kind, text, reply))
         return _decode(await reply)

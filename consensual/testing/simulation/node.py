@@ -77,7 +77,8 @@ class SimulatedNode(Generic[Made]):
         self.is_running = False
         self._world = world
         self._make_machine = make_machine
-        self._clock_rate, self._lag = 1.0, 0.0
+        self._clock_rate = 1.0
+        self._lag = 0.0
         self._time_zone = next(world.time_zones)
         self._changes: Collection[str] = ()
         self._retired: Collection[str] = ()
@@ -370,7 +371,8 @@ class SimulatedNode(Generic[Made]):
         if life is None:
             return
         self._world.note(f'{self.name} crashes')
-        self._life, self.is_running = None, False
+        self._life = None
+        self.is_running = False
         life.checker.is_watching = False  # code that still runs is not part of the simulation
         # Unlike `kill -9`, `Process.kill` runs the `finally` blocks of all tasks. Disconnect the
         # network and the disk first, so that these blocks change nothing outside the process.
@@ -411,7 +413,9 @@ class SimulatedNode(Generic[Made]):
         stopped, and `settle` reports it unless it was restarted with a compatible version.
         """
         self.crash()
-        self._make_machine, self._changes, self._hold = make_machine, changes, hold
+        self._make_machine = make_machine
+        self._changes = changes
+        self._hold = hold
         self._retired = retired
         self._world.checker.world_history.has_versions = True
         self._start_life()
@@ -477,7 +481,8 @@ class SimulatedNode(Generic[Made]):
         return disk
 
     def _start_life(self) -> None:
-        world, name = self._world, self.name
+        world = self._world
+        name = self.name
         self.lives += 1
         random = world.random(f'node {name} {self.lives}')
         checker = NodeChecker(world.checker, name, self.disk)

@@ -36,7 +36,9 @@ class Node(raft.Node):
         self, checker: InvariantChecker, node_checker: NodeChecker, machine: InstrumentedMachine
     ) -> None:
         """Report the commands of `machine` to the checkers of the simulation and of this node."""
-        self._checker, self._node_checker, self._machine = checker, node_checker, machine
+        self._checker = checker
+        self._node_checker = node_checker
+        self._machine = machine
         sessions: Any = _ObservedSessions(self._client_sessions, checker)
         self._client_sessions = sessions
 
@@ -76,7 +78,8 @@ class _ObservedSessions:
     """Passes all calls on to `Node.client_sessions`, and counts the commands."""
 
     def __init__(self, sessions: Any, checker: InvariantChecker) -> None:
-        self._sessions, self._checker = sessions, checker
+        self._sessions = sessions
+        self._checker = checker
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._sessions, name)

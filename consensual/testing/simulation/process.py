@@ -77,7 +77,8 @@ class Process(AbstractEventLoop):
         )
         self._rate = 1.0
         # The process's clock showed `_shown` at the virtual time `_shown_at`.
-        self._shown, self._shown_at = origin, timeline.now
+        self._shown = origin
+        self._shown_at = timeline.now
         self._timers: dict[int, TimerHandle] = {}  # those that are not due yet, by `id(timer)`
 
     def __repr__(self) -> str:
@@ -100,7 +101,8 @@ class Process(AbstractEventLoop):
 
     def resume(self) -> None:
         """Run callbacks again, first those that came due during the pause."""
-        self._is_paused, self._paused_until = False, 0.0
+        self._is_paused = False
+        self._paused_until = 0.0
         self._schedule_iteration()
 
     def slow_down(self, lag: float) -> None:
@@ -136,7 +138,8 @@ class Process(AbstractEventLoop):
         if _get_running_loop() is self:
             self._is_paused = True  # so that this iteration ends with the present callback
             return self._timeline.call_later(0.0, self.kill, then)
-        self._is_paused, self._lag = False, 0.0
+        self._is_paused = False
+        self._lag = 0.0
         self._timers.clear()
         with warnings.catch_warnings():
             warnings.simplefilter('ignore', RuntimeWarning)  # coroutines that were never awaited
@@ -210,11 +213,9 @@ class Process(AbstractEventLoop):
     def _run_ready(self) -> None:
         """Run the callbacks that are ready now, with this loop as the running event loop."""
         # A test of pytest-asyncio has its own running loop and task, which are restored afterwards.
-        outer, hooks, was_inside = (
-            _get_running_loop(),
-            sys.get_asyncgen_hooks(),
-            self._timeline.is_inside,
-        )
+        outer = _get_running_loop()
+        hooks = sys.get_asyncgen_hooks()
+        was_inside = self._timeline.is_inside
         # Since Python 3.14, a thread can have only one current task.
         outer_task = None if outer is None else asyncio.current_task(outer)
         if outer is not None and outer_task is not None:

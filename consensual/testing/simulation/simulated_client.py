@@ -66,7 +66,8 @@ class SimulatedClient(Client):
         self.lives: int = world.clients[name].lives + 1 if name in world.clients else 1
         random = world.random(f'client {name} {self.lives}')
         super().__init__([node.url for node in nodes.values()], timeout=timeout, random=random)
-        self._world, self._nodes = world, nodes
+        self._world = world
+        self._nodes = nodes
         self._call_dispatcher.unknown_fields = _ObservedFields(self._method_caller.methods, world)
         self._call_dispatcher.on_start = self._observe
         self._start_again = partial(SimulatedClient, world, nodes, name, main, timeout)
@@ -159,7 +160,8 @@ class SimulatedClient(Client):
         if not (node.is_running and self.is_up):
             await sleep(LATENCY)
             raise ConnectionRefusedError(f'{node.name} is not running')
-        life, accepted = node.life, self._process.create_future()
+        life = node.life
+        accepted = self._process.create_future()
         near, far = open_stream(self._world, self._process, life.process)
         near.send(lambda: life.process.create_task(_serve(life, far, accepted)))
         try:

@@ -103,7 +103,9 @@ class SimulatedCluster(Cluster[Any]):
     ) -> None:
         NodeHandle.__init__(self, backend, machine.instance)
         self._owning_loop = None  # the simulation starts and stops the node
-        self._world, self._start_node, self._stop_node = life.world, start, stop
+        self._world = life.world
+        self._start_node = start
+        self._stop_node = stop
         self._method_caller = _NamingCaller(self, backend)
         for part in machine.parts:
             part.connect(self._method_caller)

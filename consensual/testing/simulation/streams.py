@@ -24,7 +24,8 @@ class StreamEnd(asyncio.Transport):
 
     def __init__(self, world: Environment, process: Process, target: str) -> None:
         super().__init__()
-        self._timeline, self._network = world.timeline, world.network
+        self._timeline = world.timeline
+        self._network = world.network
         self._process = process
         self._link = process.name, target
         self._protocol: asyncio.Protocol | None = None
@@ -115,6 +116,8 @@ class StreamEnd(asyncio.Transport):
 
 def open_stream(world: Environment, one: Process, other: Process) -> tuple[StreamEnd, StreamEnd]:
     """Return the ends of a new connection between two processes."""
-    near, far = StreamEnd(world, one, other.name), StreamEnd(world, other, one.name)
-    near.peer, far.peer = far, near
+    near = StreamEnd(world, one, other.name)
+    far = StreamEnd(world, other, one.name)
+    near.peer = far
+    far.peer = near
     return near, far

@@ -72,7 +72,8 @@ class VirtualClock:
 
     def run(self, seconds: float) -> None:
         """Let `seconds` of virtual time pass, and run all callbacks that are due."""
-        end, self._steps_before = self.now + seconds, self.steps
+        end = self.now + seconds
+        self._steps_before = self.steps
         while self._step(end):
             pass
         self.now = max(self.now, end)
@@ -84,7 +85,8 @@ class VirtualClock:
 
         Raises `Deadlock` if `is_true()` returns False and no callback is scheduled.
         """
-        end, self._steps_before = self.now + limit, self.steps
+        end = self.now + limit
+        self._steps_before = self.steps
         while not is_true():
             if not self._step(end):
                 if not self._scheduled:

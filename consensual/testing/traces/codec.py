@@ -30,7 +30,8 @@ from consensual.raft.sansio import (
     RequestReceived,
 )
 
-FORMAT, FORMAT_VERSION = 'consensual-trace', 2
+FORMAT = 'consensual-trace'
+FORMAT_VERSION = 2
 
 FIRST_LINE: Final = 2
 """The number of the line with the first record. Line 1 is the header."""
@@ -53,7 +54,9 @@ class InvalidTrace(ValueError):
     """
 
     def __init__(self, path: FilePath, line: int, problem: str) -> None:
-        self.path, self.line, self.problem = fspath(path), line, problem
+        self.path = fspath(path)
+        self.line = line
+        self.problem = problem
         place = f'{self.path}, line {line}' if self.path else f'line {line}'
         super().__init__(f'{place}: {problem}')
 

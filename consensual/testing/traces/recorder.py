@@ -142,7 +142,9 @@ class _Recorder:
     __slots__ = '_items', '_life', '_lives', '_node'
 
     def __init__(self, items: list[_Item], lives: dict[str, int], node: str) -> None:
-        self._items, self._lives, self._node = items, lives, node
+        self._items = items
+        self._lives = lives
+        self._node = node
         self._life = _NO_LIFE
 
     def begin(self, beginning: InitialState, state: State) -> None:  # noqa: ARG002 - see `Recorder`

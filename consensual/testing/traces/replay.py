@@ -45,9 +45,11 @@ class Divergence(Exception):
         effects: Effects | None = None,
     ) -> None:
         self.line = line
-        self.node, self.life = record.node, record.life
+        self.node = record.node
+        self.life = record.life
         self.expected = record.digest if isinstance(record, EffectsTaken) else ''
-        self.found, self.effects = found, effects
+        self.found = found
+        self.effects = effects
         super().__init__(
             f'line {line}: {self.node} (life {self.life}) {problem}; the trace was recorded by '
             'another version of the code, or was changed'

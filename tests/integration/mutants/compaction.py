@@ -70,7 +70,7 @@ TAKING = (
     ),
     Mutant(
         'compaction_forgets_the_term',
-        Edit(LOG, '= [term], [base_index]', '= [0], [base_index]'),
+        Edit(LOG, '[:later] = [term]', '[:later] = [0]'),
         'the term of the last entry that was compacted away is kept (§7)',
         0,
         killed_by=(LOG_TESTS, 'test_compaction_keeps_all_entries_after_the_base'),
@@ -90,8 +90,8 @@ TAKING = (
         'compaction_forgets_the_time',
         Edit(
             LOG,
-            'self.term_at(base_index), self.time_at(base_index)',
-            'self.term_at(base_index), 0.0',
+            'self._base_time = self.time_at(base_index)',
+            'self._base_time = 0.0',
         ),
         "the cluster's clock never goes back (docs/design.md §4)",
         0,

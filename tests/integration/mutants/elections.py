@@ -206,9 +206,9 @@ DURABLE = (
         'term_is_not_persisted',
         Edit(
             STATE,
-            '        self.current_term, self.voted_for = term, None\n'
+            '        self.current_term = term\n        self.voted_for = None\n'
             '        self.durability.hard_state_changed()',
-            '        self.current_term, self.voted_for = term, None\n        pass',
+            '        self.current_term = term\n        self.voted_for = None\n        pass',
         ),
         'currentTerm is on stable storage before a reply (Figure 2)',
         50,

@@ -169,8 +169,8 @@ INSTALLING = (
         'snapshot_is_not_written',
         Edit(
             DURABILITY,
-            '            new_snapshot, log_start = snapshot, log.first_index',
-            '            new_snapshot, log_start = None, log.first_index',
+            'new_snapshot = snapshot',
+            'new_snapshot = None',
         ),
         'one write stores a snapshot and removes the entries before it (docs/design.md §4)',
         0,
@@ -180,8 +180,8 @@ INSTALLING = (
         'log_is_not_dropped_from_the_disk',
         Edit(
             DURABILITY,
-            '            new_snapshot, log_start = snapshot, log.first_index',
-            '            new_snapshot, log_start = snapshot, None',
+            'log_start = log.first_index',
+            'log_start = None',
         ),
         'one write stores a snapshot and removes the entries before it (docs/design.md §4)',
         0,

@@ -42,8 +42,8 @@ RETAINED = (
         'results_are_given_up_before_they_exist',
         Edit(
             SESSIONS,
-            'lowest_pending = newest, newest + 1',
-            'lowest_pending = newest, newest + 2',
+            'lowest_pending = newest + 1',
+            'lowest_pending = newest + 2',
         ),
         'the leader acknowledges only results of commands that were applied',
         0,

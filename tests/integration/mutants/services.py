@@ -172,8 +172,8 @@ SERVICES = (
         'outcome_is_not_remembered',
         Edit(
             COMMAND_REQUESTS,
-            'applied.session, applied.outcomes\n',
-            'applied.session, ({**applied.outcomes}, applied.outcomes.clear())[0]\n',
+            'outcomes = applied.outcomes\n',
+            'outcomes = ({**applied.outcomes}, applied.outcomes.clear())[0]\n',
         ),
         'the session table keeps the outcomes (thesis §6.3)',
         50,

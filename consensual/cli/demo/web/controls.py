@@ -165,7 +165,8 @@ class Controls:
             case Detach(name):
                 self._detach(self._replica(name))
             case Tune(latency, loss):
-                self.cluster.network.latency, self.cluster.network.loss = latency, loss
+                self.cluster.network.latency = latency
+                self.cluster.network.loss = loss
 
     def _enqueue(self, text: str, name: str) -> None:
         replica = self._replica(name) if name else self._leader()

@@ -30,7 +30,8 @@ class ShownEntry(Struct, frozen=True, array_like=True, gc=False):
 def picture(controls: Controls) -> dict[str, Any]:
     """Return the picture, made of types that msgspec can encode."""
     cluster = controls.cluster
-    leader, latest = cluster.leader(), cluster.latest_status()
+    leader = cluster.leader()
+    latest = cluster.latest_status()
     return {
         'leader': leader.name if leader is not None else None,
         'calls': controls.call_count,
@@ -47,7 +48,8 @@ def picture(controls: Controls) -> dict[str, Any]:
 
 def _node_picture(replica: Replica, latest: NodeStatus | None) -> dict[str, Any]:
     """Return the picture of one node. `latest` is the status with the latest membership."""
-    status, stored = replica.status, replica.disk.copy_after_crash().load()
+    status = replica.status
+    stored = replica.disk.copy_after_crash().load()
     is_learner = latest is not None and replica.url in latest.learners
     is_voter = latest is not None and replica.url in latest.voters
     return {
@@ -66,7 +68,8 @@ def _entry_at(index: int, status: NodeStatus, stored: Stored | None) -> int:
     """Return the log entry at an index of a status, which counts the commands of a batch."""
     if stored is None or not index:
         return 0
-    position, after = len(stored.entries), status.last_index - index
+    position = len(stored.entries)
+    after = status.last_index - index
     while position and after > 0:
         position -= 1
         after -= payload_count(stored.entries[position].payload)

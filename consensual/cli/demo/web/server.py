@@ -187,7 +187,8 @@ class Frames:
 
     def next(self) -> bytes | None:
         """Return the changes since the last call as JSON; None without changes."""
-        events, network = self._controls.events, self._controls.cluster.network
+        events = self._controls.events
+        network = self._controls.cluster.network
         frame: dict[str, Any] = {}
         drawn = _encode(picture(self._controls))
         if drawn != self._picture:

@@ -330,7 +330,8 @@ class Applier:
     ) -> None:
         if self._restoring is not restoring:
             return None  # this restore was cancelled, and another one may have started
-        snapshot, self._restoring = restoring.snapshot, None
+        snapshot = restoring.snapshot
+        self._restoring = None
         try:
             image = replacing.result()
         except BaseException as error:  # the state machine may be half restored
@@ -502,7 +503,8 @@ class Applier:
     def _check_drained(self, task: 'Task[None]') -> None:
         """Stop the node if the task was cancelled before `_drain` started, and so did nothing."""
         if self._drain_task is task:
-            self._drain_task, self._is_awaiting = None, False
+            self._drain_task = None
+            self._is_awaiting = False
             self._fail_half_applied(self.applied_index + 1)
 
     async def _await(
@@ -559,7 +561,8 @@ class Applier:
                 for component in self.components:
                     component.session_opened(index, payload.request_id)
             elif type(payload) is Reconfiguration:
-                changes, converting = self.machine.changes, self.machine.use(payload.program)
+                changes = self.machine.changes
+                converting = self.machine.use(payload.program)
                 if changes != self.machine.changes:  # commands may return other results from now on
                     self.checksums.begin(index, self.machine.protocol_version)
                 self.checksums.is_watched = False  # so `divergence` also checks any new members
@@ -608,7 +611,8 @@ class Applier:
             for component in self._command_listeners:
                 component.commands_applied(index, applied)
         if commands.is_complete:
-            self.applied_index, self._commands = index, None
+            self.applied_index = index
+            self._commands = None
             self._sessions.batched += commands.position - 1
 
     def _report_configuration(self, index: int, applied: Reconfiguration) -> None:

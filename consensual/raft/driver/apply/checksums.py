@@ -83,7 +83,8 @@ class OutcomeChecksums:
     def __init__(self) -> None:
         self.uncompared: Collection[str] = ()
         self.results: defaultdict[str, list[Any]] = defaultdict(list)
-        self.failures, self.has_failure_records = Failures(), False
+        self.failures = Failures()
+        self.has_failure_records = False
         self.is_watched = True
         self.on_outcome: Callable[[], None] = lambda: None
         self.on_process_error: Callable[[], None] = lambda: None
@@ -132,7 +133,8 @@ class OutcomeChecksums:
         try:  # now, because the value can change later
             checksum, size = (_sum_sorted if self._is_protocol_2 else _sum)(outcome.value)
         except Exception:  # noqa: BLE001 - the result is an object of the user; compare its type
-            checksum, size = crc32(type(outcome.value).__name__.encode()), 0
+            checksum = crc32(type(outcome.value).__name__.encode())
+            size = 0
         self.results[action].append(checksum)
         return size
 
@@ -174,7 +176,9 @@ class OutcomeChecksums:
         self._is_protocol_2 = protocol_version == 2
         self._needs_record = self.has_failure_records and index is not None and not self.is_empty
         self.has_failure_records = protocol_version >= 4
-        self._start, self._batch_end, self.is_watched = index, 0, False
+        self._start = index
+        self._batch_end = 0
+        self.is_watched = False
         self._sums, self.results = {}, defaultdict(list)
         self._ended.clear()
 

@@ -75,7 +75,9 @@ class EntryCommands:
         first_number: int,
         checksums: OutcomeChecksums,
     ) -> None:
-        self._index, self._entry, self._command = index, entry, command
+        self._index = index
+        self._entry = entry
+        self._command = command
         self._outcomes = session.outcomes
         self._first_number = first_number
         self._checksums = checksums
@@ -109,8 +111,11 @@ class EntryCommands:
 
         Raises `UnknownAction` before a command that this node cannot apply.
         """
-        actions, texts, outcomes = self._actions, self._texts, self._outcomes
-        first_sequence, first_number = self._command.sequence, self._first_number
+        actions = self._actions
+        texts = self._texts
+        outcomes = self._outcomes
+        first_sequence = self._command.sequence
+        first_number = self._first_number
         call.entry = entry = self._entry
         for position in range(self.position, len(actions)):
             self.position, action = position, actions[position]
@@ -168,11 +173,14 @@ class EntryCommands:
 
     def take_applied(self) -> AppliedCommands:
         """Return the commands that got their outcomes since the last call."""
-        command, size = self._command, self._size
+        command = self._command
+        size = self._size
         sequences = range(command.sequence + self._reported, command.sequence + self.position)
         done = slice(self._reported, self.position)
-        actions, texts = self._actions[done], self._texts[done]
-        self._reported, self._size = self.position, 0
+        actions = self._actions[done]
+        texts = self._texts[done]
+        self._reported = self.position
+        self._size = 0
         return AppliedCommands(
             command.session, sequences, command.lowest_pending, self._outcomes, size, actions, texts
         )

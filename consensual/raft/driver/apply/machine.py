@@ -118,7 +118,8 @@ class GuardedMachine:
 
         program: the version that was active at the snapshot's last entry.
         """
-        before, machine = self.program, self.check_snapshot_support()
+        before = self.program
+        machine = self.check_snapshot_support()
         self.use(program, is_restoring=True)
         if not isinstance(machine, RestoresInSteps) or _replaces_only(
             type(machine), 'restore', 'restore_in_steps'

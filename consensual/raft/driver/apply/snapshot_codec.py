@@ -398,7 +398,8 @@ def _encode_large(value: Deferred | Batches) -> Iterator[bytes]:
 
 def _fits_one_line(value: Any) -> bool:
     """Return whether a dict or list is short enough for one line. Quick even for a huge one."""
-    containers, size = [value], 0
+    containers = [value]
+    size = 0
     for _ in range(MAX_LEVELS):
         lengths = [*map(len, containers)]
         size += ITEM_SIZE * sum(lengths)
@@ -453,7 +454,8 @@ def _find_batches(opening: bytes, lines: BinaryIO) -> Batches | None:
 
     Skip nothing and return None if it has only one line of items, or an item has lines of its own.
     """
-    start, positions = lines.tell(), list[tuple[int, int]]()
+    start = lines.tell()
+    positions = list[tuple[int, int]]()
     end = b'}' if opening == b'{' else b']'
     while (line := _next_line(lines)) != end:
         if line.endswith(b':') or line in (b'', b','):

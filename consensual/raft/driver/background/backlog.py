@@ -42,7 +42,8 @@ class BacklogReporter:
         self._is_behind = False
         # The commit index and the result of `_measure` at the last report.
         self._last_commit_index = 0
-        self._last_text, self._last_done = '', 0.0
+        self._last_text = ''
+        self._last_done = 0.0
         self._had_leader = False  # at the last report
         self._silent: set[NodeId] = set()  # the voters in the last warning; a leader clears it
         self._is_starting = True  # until there is a leader, for at most `QUIET_START`
@@ -77,7 +78,8 @@ class BacklogReporter:
             return
         self._check_leader()
         state = self._runtime.state
-        was_behind, commit_index = self._is_behind, state.commit_index
+        was_behind = self._is_behind
+        commit_index = state.commit_index
         # After a start or a reset, the commit index can be lower than `_last_commit_index`.
         due_index = min(self._last_commit_index, commit_index)
         incoming = state.incoming_snapshot
@@ -95,7 +97,9 @@ class BacklogReporter:
             self._logger.info('%s %s%s', name, text.format(done, total), left)
         elif was_behind and 0 < commit_index >= self._last_commit_index:  # otherwise it was reset
             self._logger.info('%s has caught up', name)
-        self._last_commit_index, self._last_text, self._last_done = commit_index, text, done
+        self._last_commit_index = commit_index
+        self._last_text = text
+        self._last_done = done
 
     def _check_leader(self) -> None:
         """If there is still no leader, probe the voters. Warn if a majority is silent.

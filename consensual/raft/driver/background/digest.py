@@ -53,7 +53,8 @@ def _read(lines: Iterator[bytes]) -> Any:
 
 def _read_dict(lines: Iterator[bytes]) -> Any:
     entries: dict[str, Any] = {}
-    total, is_large = 0, False
+    total = 0
+    is_large = False
     while (line := next(lines)) != b'}':
         text = line.removeprefix(b',')
         if text.endswith(b':'):  # a key alone: its value has lines of its own
@@ -69,7 +70,8 @@ def _read_dict(lines: Iterator[bytes]) -> Any:
 
 def _read_list(lines: Iterator[bytes]) -> Any:
     items: list[Any] = []
-    digest, is_large = blake2b(digest_size=16), False
+    digest = blake2b(digest_size=16)
+    is_large = False
     while (line := next(lines)) != b']':
         if text := line.removeprefix(b','):
             items += _decode(b'[%b]' % text)

@@ -100,8 +100,10 @@ class Divergence(Component):
         self._has_read_log = False
         self._recovered_count = 0  # `RaftRuntime.recovered_index` at the start, as `Context.index`
         # When a suspect node compares its state next, and how long it waits after that.
-        self._recheck_at, self._recheck_delay = -inf, INTERVAL
-        checksums.on_outcome, checksums.on_process_error = self._start, self._hurry
+        self._recheck_at = -inf
+        self._recheck_delay = INTERVAL
+        checksums.on_outcome = self._start
+        checksums.on_process_error = self._hurry
         checksums.on_failure = self._check_if_late
         checksums.is_watched = False
         self._is_stopped = False
@@ -202,7 +204,8 @@ class Divergence(Component):
 
     async def _watch(self, urgent: 'Future[None]') -> None:
         """Write checksums and compare states until nothing is left to compare."""
-        applier, checksums = self._applier, self._checksums
+        applier = self._applier
+        checksums = self._checksums
         try:
             while self._is_active and (
                 self._suspects or applier.is_suspect or not checksums.is_empty
@@ -225,11 +228,13 @@ class Divergence(Component):
                 except ConsensualError as error:  # try again after a pause
                     self._logger.info('outcomes were not compared yet: %s', error)
         finally:
-            self._task, checksums.is_watched = None, False
+            self._task = None
+            checksums.is_watched = False
 
     async def _write_checksums(self) -> None:
         """Add an entry that ends the current interval of the log, then one with its checksums."""
-        checksums, record = self._checksums, None
+        checksums = self._checksums
+        record = None
         if checksums.has_failure_records:
             record = checksums.failures.record(self._applier.applied_count)
         await self._verifier.add_entry(OUTCOMES, json.encode(record).decode(), INTERVAL)
@@ -266,7 +271,9 @@ class Divergence(Component):
 
     async def _find_wrong_states(self) -> None:
         """Compare the states, because outcomes differ or this node is suspect."""
-        suspects, disputed, next_time = sorted(self._suspects), self._disputed, inf
+        suspects = sorted(self._suspects)
+        disputed = self._disputed
+        next_time = inf
         try:
             verification, reports = await self._verifier.compare_states(VERIFICATION_TIMEOUT)
         except SnapshotUnsupported as error:
@@ -368,7 +375,8 @@ class Divergence(Component):
 
     def _handle_right_state(self, text: str) -> None:
         """Stop this node if it has another state than a majority."""
-        right, state = json.decode(text, type=RightState), self._runtime.state
+        right = json.decode(text, type=RightState)
+        state = self._runtime.state
         if state.id not in right.wrong:
             return
         own = self._reports.digests.get(right.index, StateDigest()).text
@@ -378,7 +386,8 @@ class Divergence(Component):
         self._applier.is_suspect = True
         if not is_current or not self._is_majority(right.right):
             # A restart or a snapshot may have corrected this node's state since, so compare again.
-            self._recheck_at, self._recheck_delay = -inf, INTERVAL
+            self._recheck_at = -inf
+            self._recheck_delay = INTERVAL
             self._wake()
         else:
             error = InvariantViolated(

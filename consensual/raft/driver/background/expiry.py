@@ -63,7 +63,8 @@ class ExpiryRequests(Component):
 
     def before_step(self) -> None:
         """Start a round if this node is the leader and something is due."""
-        state, self._planned = self._runtime.state, -inf
+        state = self._runtime.state
+        self._planned = -inf
         if self._unfinished:
             return
         if state.leader != state.id or not state.is_open:  # open: the cluster accepts commands
@@ -88,7 +89,8 @@ class ExpiryRequests(Component):
             self._timer.set(send_at)
             return
         time = max(due, cluster_time(state) + now - state.now)
-        self._last_sent, self._backlog_until = now, time
+        self._last_sent = now
+        self._backlog_until = time
         actions = [EXPIRE] if expiry is not None and expiry <= time else []
         if scheduled <= time:
             actions += [RUN_DUE] * max(1, self._runtime.applier.schedule.count_due(time, MAX_BURST))
@@ -116,7 +118,8 @@ class ExpiryRequests(Component):
 
         Followers do that, too: if all nodes stop together, the entry needs them for its commit.
         """
-        runtime, state = self._runtime, self._runtime.state
+        runtime = self._runtime
+        state = self._runtime.state
         if state.leader is None or runtime.applier.schedule.next_time == inf:
             return
         if cluster_time(state) - state.log.time_at(state.commit_index) > CLOCK_TOLERANCE:

@@ -43,7 +43,8 @@ class Joining(Component):
     ) -> None:
         self._runtime = runtime
         # Each is None while its task runs.
-        self._find_peers, self._load_backup = find_peers, load_backup
+        self._find_peers = find_peers
+        self._load_backup = load_backup
         self._tasks: list[Task[None]] = []
 
     def before_step(self) -> None:
@@ -57,13 +58,15 @@ class Joining(Component):
             self._tasks.append(runtime.loop.create_task(self._restore(load)))
 
     async def _find_regularly(self, find: FindPeers) -> None:
-        runtime, last_error = self._runtime, ''
+        runtime = self._runtime
+        last_error = ''
         while runtime.state.settings.finds_peers:
             peers: tuple[Address, ...] = ()  # after a failure: an old answer must not be used
             try:
                 async with timeout(LOOKUP_TIMEOUT):
                     found = {address.id: address for address in map(address_of, await find())}
-                peers, last_error = tuple(found[node_id] for node_id in sorted(found)), ''
+                peers = tuple(found[node_id] for node_id in sorted(found))
+                last_error = ''
             except Exception as error:  # noqa: BLE001 - raised by the user's function
                 if (text := describe_error(error)) != last_error:
                     runtime.logger.warning('%s cannot find its peers: %s', runtime.state.id, text)

@@ -90,7 +90,8 @@ class KeptSize:
         if lowest <= self._boundary:
             return 0
         before, self.size = self.size, 0 if lowest > self.newest else self._newer
-        self._newer, self._boundary = 0, self.newest
+        self._newer = 0
+        self._boundary = self.newest
         return self.size - before
 
 
@@ -146,7 +147,8 @@ class RetainedResults(Component):
         self._size = 0
         for number, session in sessions.items():
             for sequence, outcome in session.outcomes.items():
-                one, size = range(sequence, sequence + 1), _measure(outcome)
+                one = range(sequence, sequence + 1)
+                size = _measure(outcome)
                 applied = AppliedCommands(number, one, session.lowest_pending, {}, size)
                 self.commands_applied(index, applied)
 
@@ -154,7 +156,8 @@ class RetainedResults(Component):
 
     def before_step(self) -> None:
         """Acknowledge the results of ended clients. Above the limit, the leader does more."""
-        state, limit = self._runtime.state, self._runtime.settings.result_limit
+        state = self._runtime.state
+        limit = self._runtime.settings.result_limit
         is_full = self._size > limit and state.leader == state.id
         if not self._closed and not is_full:
             return
@@ -178,7 +181,8 @@ class RetainedResults(Component):
         its results: if all sessions were within their shares, the limit would not be exceeded.
         """
         excess: list[Command] = []
-        size, capacity = self._size, self._runtime.settings.session_limit
+        size = self._size
+        capacity = self._runtime.settings.session_limit
         for number, kept in self._sessions.items():
             if number in self._closed or (size > limit and kept.size > limit // capacity):
                 newest = self._find_newest_to_drop(number, kept)
@@ -224,7 +228,8 @@ class RetainedResults(Component):
 
         Further copies would only lengthen the log of a cluster that is already behind.
         """
-        sent, runtime = self._sessions[acknowledgement.session].sent, self._runtime
+        sent = self._sessions[acknowledgement.session].sent
+        runtime = self._runtime
         return (
             sent is not None
             and sent.command == acknowledgement

@@ -50,7 +50,8 @@ class Snapshotter(Component):
 
     def before_step(self) -> None:
         """Start a snapshot if the log has grown enough since the last one."""
-        applied_index, state = self._applier.applied_index, self._runtime.state
+        applied_index = self._applier.applied_index
+        state = self._runtime.state
         if state.now >= self._report_at:
             self._report_at = state.now + state.settings.heartbeat
             if (can_compact := self._can_compact) != state.can_compact:
@@ -151,7 +152,8 @@ class Snapshotter(Component):
 
         Term and time of the last entry are read now, because the log may drop it at any time.
         """
-        state, index = self._runtime.state, self._applier.applied_index
+        state = self._runtime.state
+        index = self._applier.applied_index
         if not state.log.base_index <= index <= state.commit_index or not index:
             raise NotMember(f'{state.id} has left its cluster, so its state cannot be backed up')
         self._check_nothing_is_lost()
@@ -176,7 +178,8 @@ class Snapshotter(Component):
 
     def _start_capture(self) -> Started:
         self._applier.machine.check_snapshot_support()
-        state, index = self._runtime.state, self._applier.applied_index
+        state = self._runtime.state
+        index = self._applier.applied_index
         if not state.snapshot_index < index <= state.commit_index:
             return None  # nothing new to compact, or the core has just been reset
         spool = self._runtime.streams.new_spool()

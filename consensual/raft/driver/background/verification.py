@@ -68,7 +68,8 @@ class Verifier(Component):
         """Start to compute the digest of the state, if the log has a marker here."""
         if command.session != 0 or command.action != MARKER:
             return
-        index, digests = self._applier.applied_index, self._reports.digests
+        index = self._applier.applied_index
+        digests = self._reports.digests
         if command.sequence in self._indexes:
             # The log can contain the marker twice: the first one counts.
             self._indexes[command.sequence] = self._indexes[command.sequence] or index
@@ -176,7 +177,8 @@ class Verifier(Component):
 
     async def _collect(self, index: int, deadline: float) -> dict[URL, MemberReport]:
         """Return the reports of all members, once they have the digest or cannot have it."""
-        loop, replied = self._runtime.loop, dict[URL, MemberReport]()
+        loop = self._runtime.loop
+        replied = dict[URL, MemberReport]()
         silence_deadline = min(loop.time() + PATIENCE, deadline)
         while True:
             reports = await self._reports.collect()
@@ -209,7 +211,8 @@ def compare(
     digests = {url: report.digests.get(index, StateDigest()) for url, report in reports.items()}
     texts = {url: digest.text for url, digest in digests.items() if digest.text}
     counts = Counter(text for url, text in texts.items() if url not in replicas)
-    states, half = {*texts.values()}, len(reports.keys() - replicas) // 2
+    states = {*texts.values()}
+    half = len(reports.keys() - replicas) // 2
     right = next(
         (text for text in states if len(states) == 1 or counts[text] > half),
         None,

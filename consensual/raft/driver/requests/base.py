@@ -100,7 +100,8 @@ class LeaderRequests(Component, ABC, Generic[AnyCall]):
     def _call_fields(self, timeout: float) -> tuple[Future[Any], float, float, str]:
         """Return the fields of a new `LeaderCall`. Raises the error that has stopped the node."""
         self._runtime.raise_if_stopped()
-        loop, state = self._runtime.loop, self._runtime.state
+        loop = self._runtime.loop
+        state = self._runtime.state
         cluster_id = state.cluster_id if state.is_open else ''
         return loop.create_future(), timeout, loop.time() + timeout, cluster_id
 
@@ -166,7 +167,8 @@ class LeaderRequests(Component, ABC, Generic[AnyCall]):
             return self._interrupt(self._calls, _not_a_member(state))
         cluster = state.cluster_id, state.is_open
         if cluster != self._cluster:  # no call may go to another cluster
-            self._cluster, self._leader = cluster, None
+            self._cluster = cluster
+            self._leader = None
             others = [call for call in self._calls if call.cluster_id not in ('', state.cluster_id)]
             error = NotMember(f'{state.id} joined another cluster during the call')
             self._interrupt(others, error)

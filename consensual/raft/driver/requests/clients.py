@@ -126,7 +126,10 @@ class ClientSessions:
                 f'lowest {lowest}; use 0 <= lowest <= sequence, and none above {MAX_COUNTER}'
             )
         call = self._submit_round(run, round_, check_timeout(timeout))
-        call.is_own, call.session, call.first, call.lowest = False, session, sequence, lowest
+        call.is_own = False
+        call.session = session
+        call.first = sequence
+        call.lowest = lowest
         return call
 
     async def send_round(self, round_: Round, timeout: float) -> None:
@@ -141,8 +144,10 @@ class ClientSessions:
 
     def _submit_round(self, run: 'Run', round_: Round, timeout: float) -> PendingRound:
         """Submit the commands before the first one that is refused. Raises if there are none."""
-        handlers, texts = self._applier.handlers, round_.texts
-        count, refusal = len(texts), None
+        handlers = self._applier.handlers
+        texts = round_.texts
+        count = len(texts)
+        refusal = None
         for position, action in enumerate(round_.actions):
             text = texts[position]
             try:
@@ -153,7 +158,8 @@ class ClientSessions:
             except ConsensualError as error:
                 if not position:
                     raise
-                count, refusal = position, error
+                count = position
+                refusal = error
                 break
         return run.round_requests.submit(round_, count, refusal, timeout)
 
@@ -227,7 +233,8 @@ class ClientSessions:
         if is_condition:
             read, unless = self._find_conditions(name, text)
         else:
-            read, unless = self._find_query(name, text), None
+            read = self._find_query(name, text)
+            unless = None
         if not is_condition or self._applier.machine.protocol_version < 3:
             await self.begin_read(timeout)
             if self._applier.machine.protocol_version < 3:
@@ -261,7 +268,8 @@ class ClientSessions:
             raise UnknownQuery(
                 f'unknown query {name!r} on {self._node_id}; {suggest(name, queries)}'
             )
-        function, value = queries[name], parameters.decode(parameters.check(name, text))
+        function = queries[name]
+        value = parameters.decode(parameters.check(name, text))
 
         def read() -> str:
             if iscoroutine(result := function(value)):

@@ -65,7 +65,8 @@ class CommandCheck:
         return self._unchanged
 
     def _find_unchanged(self, used: Program | None) -> list[str]:
-        own, release = self._runtime.settings.program, 1 if used is None else used.release
+        own = self._runtime.settings.program
+        release = 1 if used is None else used.release
         names = [name for name, each in self._handlers.items() if each.release <= release]
         if used is None or own is None:
             return names
@@ -132,7 +133,8 @@ class CommandCheck:
 
         since: `rounds` when the call arrived.
         """
-        state, leader = self._runtime.state, self._runtime.find_leader()
+        state = self._runtime.state
+        leader = self._runtime.find_leader()
         if self._reports.rounds <= since or leader is None or leader not in self._reports.latest:
             return False
         report = self._reports.latest[leader]

@@ -57,7 +57,8 @@ Further commands are rejected with `Overloaded`."""
 RESERVE = 1.25
 """Urgent commands may fill each limit up to this factor."""
 
-_action_of, _deadline_of = attrgetter('action'), attrgetter('deadline')
+_action_of = attrgetter('action')
+_deadline_of = attrgetter('deadline')
 
 
 AnyCommandCall = TypeVar('AnyCommandCall', bound=PendingCommand | PendingRound)
@@ -226,7 +227,8 @@ class CommandRequests(CommandSender[PendingCommand]):
         call = self.submit(
             command.action, command.parameters, timeout, is_urgent=not command.session
         )
-        call.payload, call.key = command, (command.session, command.sequence)
+        call.payload = command
+        call.key = (command.session, command.sequence)
         return call
 
     @property
@@ -239,7 +241,8 @@ class CommandRequests(CommandSender[PendingCommand]):
         self._client_session_requests += 1
         request_id = f'{self._session_request_id} for client {self._client_session_requests}'
         call = self.submit('opening a session', '', timeout, is_urgent=True)
-        call.payload, call.key = OpenSession(request_id), request_id
+        call.payload = OpenSession(request_id)
+        call.key = request_id
         return call
 
     # Sending.
@@ -290,7 +293,8 @@ class CommandRequests(CommandSender[PendingCommand]):
             self._lowest += 1
         # Refill the window in batches. Otherwise each command would need a write of its own.
         self._is_draining &= self._work > WINDOW / 2
-        costs, now = self._workload.costs, self._workload.clock()
+        costs = self._workload.costs
+        now = self._workload.clock()
         for call in self._take_from_backlog(self._find_delay(now)):
             fits = call.action in as_they_are or (call.is_complete and call.action in if_complete)
             text = call.text if fits else self._fit_call(call)
@@ -333,7 +337,8 @@ class CommandRequests(CommandSender[PendingCommand]):
 
     def _all_fit(self, delay: float, calls: Collection[PendingCommand]) -> bool:
         """Return whether there is certainly room and time for all these calls."""
-        settings, costs = self._runtime.settings, self._workload.costs
+        settings = self._runtime.settings
+        costs = self._workload.costs
         work = self._work + sum(map(costs.get, map(_action_of, calls), repeat(FIRST_COST)))
         remaining = min(map(_deadline_of, calls)) - self._runtime.loop.time()
         return (
@@ -393,7 +398,8 @@ class CommandRequests(CommandSender[PendingCommand]):
         is_local = leader == self._runtime.state.me
         calls: list[PendingCommand] = []
         payloads: list[Payload] = []
-        size, settings = 0, self._runtime.settings
+        size = 0
+        settings = self._runtime.settings
         while self._unsent and (is_local or size < settings.proposal_limit):
             call = self._unsent.popleft()
             # It may have completed or timed out since it was added.
@@ -424,7 +430,9 @@ class CommandRequests(CommandSender[PendingCommand]):
 
     def commands_applied(self, index: int, applied: AppliedCommands) -> None:
         """Complete the calls that wait for these commands on this node."""
-        pending, session, outcomes = self._pending, applied.session, applied.outcomes
+        pending = self._pending
+        session = applied.session
+        outcomes = applied.outcomes
         is_suspect = self._runtime.applier.is_suspect
         for sequence in applied.sequences if pending else ():
             if (call := pending.get((session, sequence))) is not None:

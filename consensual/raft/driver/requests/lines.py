@@ -68,7 +68,8 @@ class Line:
     def join(self, session: int, call: Future[str]) -> None:
         """Let a call wait for its turn. A process whose command came too late keeps its place."""
         place = session if session and session not in self._calls else (session, call)
-        self._places[place], self._calls[place] = None, call
+        self._places[place] = None
+        self._calls[place] = call
 
     def leave(self, session: int, call: Future[str]) -> None:
         """Give up the place of a call that has ended, unless it was woken."""
@@ -153,7 +154,8 @@ class Lines:
     """The lines of one node; see `Line` for `turn_time`."""
 
     def __init__(self, handlers: Mapping[str, CommandHandler], turn_time: float) -> None:
-        self._handlers, self._turn_time = handlers, turn_time
+        self._handlers = handlers
+        self._turn_time = turn_time
         self._lines: dict[Hashable, Line] = {}
         self._idle: OrderedDict[Hashable, None] = OrderedDict()
         self._actions: dict[str, str] = {}  # those that ever had a line, by their conditional names

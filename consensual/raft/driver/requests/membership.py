@@ -209,7 +209,8 @@ class PendingReplicaChange(MembershipCall):
 
     def update(self, applied: Applied) -> None:
         """Complete the change if all nodes have their new role, and no demoted one still leads."""
-        index, configuration = applied[0], applied[1].configuration
+        index = applied[0]
+        configuration = applied[1].configuration
         is_current = self.accepted_index is not None and index >= self.accepted_index
         if self.future.done() or not is_current or configuration.is_joint:
             return
@@ -321,7 +322,8 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         Raises the error with which the leader rejected the change, `NoLeader`, `NotMember`, or
         `OutcomeUnknown` if the change may have started but was not seen completed.
         """
-        state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
+        state = self._runtime.state
+        request_id = f'{self._runtime.random.getrandbits(64):016x}'
         call = PendingChange(*self._call_fields(timeout), attach, detach, request_id, state=state)
         await self._wait_for(call)
 
@@ -329,7 +331,8 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         self, kind: ReplicaChange, nodes: dict[NodeId, Address], timeout: float
     ) -> None:
         """Attach replicas, or promote or demote members. Returns and raises like `change`."""
-        state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
+        state = self._runtime.state
+        request_id = f'{self._runtime.random.getrandbits(64):016x}'
         await self._wait_for(
             PendingReplicaChange(*self._call_fields(timeout), kind, nodes, request_id, state=state)
         )
@@ -348,7 +351,8 @@ class MembershipRequests(LeaderRequests[MembershipCall]):
         Raises `NotInUse` if a member does not understand it, `NoLeader`, `NotMember`, or
         `OutcomeUnknown`.
         """
-        state, request_id = self._runtime.state, f'{self._runtime.random.getrandbits(64):016x}'
+        state = self._runtime.state
+        request_id = f'{self._runtime.random.getrandbits(64):016x}'
         await self._wait_for(
             PendingUpgrade(
                 *self._call_fields(timeout), program, request_id, ignores_replicas, state=state

@@ -115,7 +115,8 @@ class RoundRequests(CommandSender[PendingRound]):
     def _number(self, call: PendingRound) -> bool:
         """Give the commands numbers in this node's session. Return False if it has none yet."""
         if session := self._session:
-            call.session, call.first = session, self._next_sequence
+            call.session = session
+            call.first = self._next_sequence
             self._next_sequence += call.count
             call.lowest = min(each.first for each in self._calls if each.session == session)
         elif self._opening is None or self._opening.future.done():
@@ -165,9 +166,12 @@ class RoundRequests(CommandSender[PendingRound]):
         """Yield the remaining commands, up to one that not all members understand."""
         as_they_are, if_complete = self._check.unchanged
         unchanged = if_complete if call.round.is_complete else as_they_are
-        actions, texts, start = call.round.actions, call.round.texts, call.position
+        actions = call.round.actions
+        texts = call.round.texts
+        start = call.position
         for position in range(start, call.count):
-            action, text = actions[position], texts[position]
+            action = actions[position]
+            text = texts[position]
             if action not in unchanged:
                 fitted = self._fit(call, action, text)
                 if not isinstance(fitted, str):
@@ -240,7 +244,8 @@ class RoundRequests(CommandSender[PendingRound]):
     def was_restored(self, index: int, sessions: Mapping[int, Session[Outcome]]) -> None:
         """Collect the outcomes that are in a snapshot; see `CommandRequests.was_restored`."""
         for call in [each for each in self._calls if 0 < each.session <= index]:
-            call.proposed, call.withheld = max(call.proposed, call.position), []
+            call.proposed = max(call.proposed, call.position)
+            call.withheld = []
             session = sessions.get(call.session)
             if session is not None and call.first + call.position >= session.lowest_pending:
                 self._collect(call, session.outcomes)

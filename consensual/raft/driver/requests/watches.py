@@ -84,7 +84,10 @@ class _Watch:
     """
 
     def __init__(self, key: Hashable, read: Read, line: Line | None, cost: float) -> None:
-        self.key, self.read, self.line, self.cost = key, read, line, cost
+        self.key = key
+        self.read = read
+        self.line = line
+        self.cost = cost
         self.calls: dict[Future[str], tuple[str, float, float]] = {}
         self.asking: dict[Future[str], int] = {}
         self.exemptions: dict[Future[str], Exemption] = {}
@@ -118,7 +121,8 @@ class _Lane:
     def pop(self) -> _Watch:
         """Return the next watch to run."""
         if not self.due:
-            self.due, self.is_stale = OrderedDict.fromkeys(self.watches), False
+            self.due = OrderedDict.fromkeys(self.watches)
+            self.is_stale = False
         return self.due.popitem(last=False)[0]
 
     def remove(self, watch: _Watch) -> None:
@@ -141,11 +145,13 @@ class Watches(Component):
     """The watches of one run of a node (from a start to the next stop)."""
 
     def __init__(self, runtime: RaftRuntime) -> None:
-        self._runtime, self._applier = runtime, runtime.applier
+        self._runtime = runtime
+        self._applier = runtime.applier
         self._watches: dict[Hashable, _Watch] = {}
         self._count = 0  # of all calls, also those that only ask
         self._places = Places()
-        self._queries, self._conditions = _Lane(QUICK_BURST), _Lane(QUICK_BURST)
+        self._queries = _Lane(QUICK_BURST)
+        self._conditions = _Lane(QUICK_BURST)
         self._slow = _Lane(SLOW_BURST)
         self._lanes = self._conditions, self._queries, self._slow
         self._asked: OrderedDict[_Watch, None] = OrderedDict()  # they run at once, as queries do
@@ -162,7 +168,8 @@ class Watches(Component):
             for name in (OPEN_LEASE, RENEW_LEASES)
             if name in handlers and handlers[name].release == LEASES
         }
-        self._refusals, self._refused_at = 0, -inf
+        self._refusals = 0
+        self._refused_at = -inf
         self._is_scheduled = self._is_watched = False
         self._leaderless_since: float | None = None
         self._checked_at = -1  # `Applier.applied_count` at the last `_check_contact`
@@ -212,7 +219,8 @@ class Watches(Component):
 
     def inspect(self) -> Iterator[Problem | Gauge]:
         """Yield how much watches are delayed and refused, and whether that is a problem."""
-        now, name = self._runtime.loop.time(), self._runtime.address.id
+        now = self._runtime.loop.time()
+        name = self._runtime.address.id
         delay = max(lane.estimate_delay(now) for lane in self._lanes)
         yield Gauge('watch_delay_seconds', delay)
         yield Gauge('refused_watches', self._refusals)
@@ -284,7 +292,8 @@ class Watches(Component):
         if unless is not None:
             watch.exemptions[future] = unless
         if not seen:
-            watch.asking[future], self._asked[watch] = session, None
+            watch.asking[future] = session
+            self._asked[watch] = None
         else:
             self._lane_of(watch).add_due(watch)
             if watch.line is not None:
@@ -357,9 +366,11 @@ class Watches(Component):
 
     def _read_some(self) -> None:
         """Run functions until the time is up, from each lane in turn."""
-        end, has_run = self._clock() + MAX_LOOP_TIME, True
+        end = self._clock() + MAX_LOOP_TIME
+        has_run = True
         while has_run and self._is_watched and self._clock() <= end:
-            now, has_run = self._runtime.loop.time(), bool(self._asked)
+            now = self._runtime.loop.time()
+            has_run = bool(self._asked)
             if self._asked:
                 watch = self._asked.popitem(last=False)[0]
                 self._run(watch, watch.asking, now)
@@ -376,7 +387,8 @@ class Watches(Component):
 
         calls: those whose exemptions are checked.
         """
-        lane, began_at = self._lane_of(watch), self._clock()
+        lane = self._lane_of(watch)
+        began_at = self._clock()
         _wake_exempt(watch, calls)
         _read(watch, now)
         seconds = self._clock() - began_at
@@ -419,7 +431,8 @@ class Watches(Component):
 
     def _check_contact(self) -> None:
         """Send the leader a request if nothing was applied since the last check."""
-        runtime, count = self._runtime, self._applier.applied_count
+        runtime = self._runtime
+        count = self._applier.applied_count
         is_quiet, self._checked_at = self._count > 0 and count == self._checked_at, count
         self._is_unheard = is_quiet and self._awaits_reply
         leader = runtime.find_leader()
@@ -443,7 +456,8 @@ class Watches(Component):
     def _fail_without_leader(self) -> None:
         if self._leaderless_since is None:
             return
-        now, name = self._runtime.loop.time(), self._runtime.address.id
+        now = self._runtime.loop.time()
+        name = self._runtime.address.id
         for watch in self._watches.values():
             for future, (_, timeout, began_at) in watch.calls.items():
                 # A new call gets its whole timeout. Otherwise a caller that retries would poll.

@@ -174,7 +174,8 @@ def choose_damages(files: Files) -> list[Damage]:
     for path, offset in used:
         is_header = offset % PAGE < PAGE_HEADER
         if is_header or (path, offset) in spread:
-            old, start = files[path][offset], last_texts[path]
+            old = files[path][offset]
+            start = last_texts[path]
             is_erased = old and (is_header or random.random() < 0.25)
             new = 0 if is_erased else old ^ 1 << random.randrange(8)
             is_in_last_text = 0 <= start <= offset < start + len(LAST_TEXT)

@@ -126,7 +126,8 @@ class FileStorageConformance:
         for part in (0.01, 0.5, 0.99):
             async with _storage_of(self) as storage:
                 await storage.write(HARD_STATE, 1, entries_of(5))
-                before, model = read_files(self.directory), storage.model.copy()
+                before = read_files(self.directory)
+                model = storage.model.copy()
                 write = Write(0, None, 6, entries_of(3, 'cut off'))
                 await storage.apply(write)
                 after = read_files(self.directory)
@@ -141,7 +142,8 @@ class FileStorageConformance:
                 ):
                     # Only for an append does this test know what a crash can leave in the files.
                     pytest.skip('a write does not just append to one file in self.directory')
-                path, old_size = changed[0], len(before.get(changed[0], b''))
+                path = changed[0]
+                old_size = len(before.get(changed[0], b''))
                 added = path.stat().st_size - old_size
                 os.truncate(path, old_size + max(1, int(part * added)))
                 storage.model = model

@@ -128,7 +128,8 @@ class StorageModel(Struct):
         This happens when a snapshot replaces a short log, or when a compacted log is reset.
         """
         if first > self.end or first < self.first_index:
-            self.entries, self.first_index = [], first
+            self.entries = []
+            self.first_index = first
         del self.entries[first - self.first_index :]
         if self.snapshot is not None and first <= self.snapshot.index:
             self.snapshot = None
@@ -203,7 +204,8 @@ class StorageUnderTest:
         situation: what the test has done, for the error message.
         unfinished: a write that has failed. The storage must have all of it, or nothing.
         """
-        storage, self._storage = self.opened, None
+        storage = self.opened
+        self._storage = None
         with suppress(*[] if unfinished is None else [Exception]):
             await result_of(storage.close())
         await self._open()
@@ -212,12 +214,14 @@ class StorageUnderTest:
 
     async def reopen_streamed(self) -> bytes:
         """Close the storage, and open it by `load_streamed`; return the snapshot's data, if any."""
-        storage, self._storage = self.opened, None
+        storage = self.opened
+        self._storage = None
         await result_of(storage.close())
         storage = await result_of(self._hooks.open(self.name))
         assert isinstance(storage, SnapshotStreaming)
         stored = await result_of(storage.load_streamed())
-        self._storage, self._number = storage, 0
+        self._storage = storage
+        self._number = 0
         data = b''
         if stored is not None and stored.snapshot is not None:
             data = stored.snapshot.data
@@ -231,7 +235,8 @@ class StorageUnderTest:
 
         The parameters are those of `reopen_and_check`.
         """
-        storage, self._storage = self.opened, None
+        storage = self.opened
+        self._storage = None
         self._crashed.append(storage)
         await result_of(self._hooks.crash(storage, self.name))
         await self._open()
@@ -391,7 +396,8 @@ def _check_equal(written: Any, loaded: Any, where: str) -> None:
         start = next(
             (at for at, pair in pairs if pair[0] != pair[1]), min(len(written), len(loaded))
         )
-        written, loaded = written[start:], loaded[start:]
+        written = written[start:]
+        loaded = loaded[start:]
         where += f', from character {start} on'
     raise AssertionError(f'{where}: wrote {written!r:.200}, loaded {loaded!r:.200}')
 
@@ -467,7 +473,9 @@ def random_write(random: Random, model: StorageModel) -> Write:
     The first write, and a few later ones, set a new incarnation and replace the whole log, as a
     node does when it is reset.
     """
-    hard_state, snapshot, log_start = model.hard_state, None, None
+    hard_state = model.hard_state
+    snapshot = None
+    log_start = None
     if hard_state is None or random.random() < 0.05:
         return Write(0, HardState(f'{random.getrandbits(64):x}'), 1, _random_entries(random))
     if random.random() < 0.1:  # a follower installs a snapshot in place of its whole log

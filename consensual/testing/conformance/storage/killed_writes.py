@@ -103,7 +103,8 @@ def _check(suite: Any, name: str, *, is_complete: bool) -> str:
     async def load() -> Any:
         return await result_of((await result_of(suite.open(name))).load())
 
-    stored, model = asyncio.run(load()), StorageModel()
+    stored = asyncio.run(load())
+    model = StorageModel()
     if stored is None:
         return 'empty'
     model.apply(OLD)

@@ -58,7 +58,8 @@ def _is_only_in_memory(file: Any, offset: int, length: int) -> bool:
     """Return whether some of the bytes must still be written to the disk. False if unknown."""
     if sys.platform != 'linux':  # elsewhere, the number means another system call
         return False
-    pages, requested = _Pages(), _Range(offset, length)
+    pages = _Pages()
+    requested = _Range(offset, length)
     call = ctypes.CDLL(None).syscall
     if call(_NUMBER, file.fileno(), ctypes.byref(requested), ctypes.byref(pages), 0) != 0:
         return False

@@ -66,7 +66,8 @@ class SnapshotStagingConformance:
 
     async def test_staged_data_do_not_replace_another_snapshot(self) -> None:
         """The write that refers to staged data may never come, or have other data."""
-        staged, other = b'staged' * (SIZE // 6), b'other ' * (SIZE // 6)
+        staged = b'staged' * (SIZE // 6)
+        other = b'other ' * (SIZE // 6)
         async with _staging_storage(self) as storage:
             await storage.write(HARD_STATE, 1, entries_of(5), snapshot_of(3))
             await _stage(storage, staged)
@@ -152,7 +153,8 @@ async def _write_streamed(
     storage: StorageUnderTest, index: int, content: bytes, *, is_staged: bool
 ) -> bytes:
     """Write a snapshot with a `SnapshotData`, and return that."""
-    size, snapshot = SnapshotData.CHUNK_SIZE, snapshot_of(index, content)
+    size = SnapshotData.CHUNK_SIZE
+    snapshot = snapshot_of(index, content)
     chunks = [content[start : start + size] for start in range(0, len(content), size)]
     data = SnapshotData(len(content), chunks.__getitem__).as_field()
     if is_staged and isinstance(storage.opened, SnapshotStaging):
@@ -545,7 +547,8 @@ class StorageConformance(
         async with StorageUnderTest(self) as storage:
             await storage.write(HARD_STATE, 1, entries_of(5))
             await storage.reopen_and_check('what is loaded')
-            stored, model = storage.loaded, storage.model.copy()
+            stored = storage.loaded
+            model = storage.model.copy()
             await storage.write(HardState('another'), 3, entries_of(4, 'new'))
             assert stored is not None
             check_same(stored, model, 'what was loaded before a later write')

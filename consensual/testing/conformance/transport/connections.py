@@ -271,7 +271,8 @@ class ConnectionConformance:
         if before is None:
             pytest.skip('this system does not list the open files of a process')
         count = 40
-        has_arrived, test_ended = asyncio.Event(), asyncio.Event()
+        has_arrived = asyncio.Event()
+        test_ended = asyncio.Event()
 
         async def respond(message: Any) -> Any:
             has_arrived.set()
@@ -352,7 +353,8 @@ class ConnectionConformance:
                 if len(connections.destinations) == len(destinations):
                     pytest.skip(NO_CONNECTION)
                 connections.make_unreachable(destinations)
-                sender, url = await transport.sender('a', 'b'), transport.url('b')
+                sender = await transport.sender('a', 'b')
+                url = transport.url('b')
                 delayed = [
                     asyncio.ensure_future(sender.send(kind=KIND, message={}, url=url))
                     for _ in range(20)

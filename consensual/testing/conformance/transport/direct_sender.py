@@ -104,7 +104,8 @@ class DirectSenderConformance:
 
     async def test_cancelled_post_gets_no_reply(self) -> None:
         """`on_reply` is not called after `cancel`, not even with an error. Later calls work."""
-        has_arrived, may_reply = asyncio.Event(), asyncio.Event()
+        has_arrived = asyncio.Event()
+        may_reply = asyncio.Event()
 
         async def respond(message: Any) -> Any:
             if message == 'wait':

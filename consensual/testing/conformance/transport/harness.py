@@ -115,7 +115,9 @@ class RealNode:
     """
 
     def __init__(self, node: Node, receiver: Receiver, applied: list[Any]) -> None:
-        self.node, self.receiver, self.applied = node, receiver, applied
+        self.node = node
+        self.receiver = receiver
+        self.applied = applied
 
     async def wait_for_new_leader(self, old: URL) -> URL:
         """Wait until the node knows a leader other than `old`, and return it."""

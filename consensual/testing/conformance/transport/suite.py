@@ -403,7 +403,8 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
                 await _execute(transport, members[command[0]], command)
             await _check_applied(transport, members, commands)
             members['d'] = await transport.start_node('d')
-            leaving, coming = members['c'].node.url, members['d'].node.url
+            leaving = members['c'].node.url
+            coming = members['d'].node.url
             await _check_done(transport, members['b'].node.detach_nodes([leaving]), 'detach_nodes')
             await _check_done(transport, members['b'].node.attach_nodes([coming]), 'attach_nodes')
             del members['c']
