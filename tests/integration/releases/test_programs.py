@@ -100,6 +100,6 @@ def test_changed_parameter_is_found(
 
 def test_changed_behaviour_is_found(release: Path, promised: Surface, tmp_path: Path) -> None:
     arguments = prepare_tests(release, promised, 'collections', tmp_path)
-    code = copy_present(tmp_path, ('collections/containers.py', '+= amount', '-= amount'))
+    code = copy_present(tmp_path, ('collections/semaphore.py', 'used += count', 'used -= count'))
     with pytest.raises(AssertionError, match='FAILED tests/unit/collections'):
         run_with(code, *arguments, '--exitfirst')
