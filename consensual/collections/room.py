@@ -31,6 +31,10 @@ NOTES_SIZE = TIMER_SIZE = 200
 RESERVE = 1 / 8
 """The size of the reserve, as a part of the quota."""
 
+FAILED_LIMIT = 1 / 4
+"""The part of the quota from which failed jobs count against their queue's share. Without a limit,
+a queue whose jobs all fail would grow through its share for ever."""
+
 RECOUNT_RATIO = 100
 """Below the quota, a recount waits until one in so many jobs has drifted: it visits all of them."""
 
@@ -99,7 +103,8 @@ def _find_objection(queue: 'Queue[T]', quota: SharedQuota, *, is_direct: bool) -
             return None
         # Now only the share bounds the memory. Failed jobs would evade that, and so would `direct`,
         # whose command may go on to add to any other part.
-        if own['jobs'] + own['failed'] >= share:
+        has_many_failed = total['failed'] >= quota.limit * FAILED_LIMIT
+        if has_many_failed and own['jobs'] + own['failed'] >= share:
             return f'{ADVICE["failed"]} {MORE_MEMORY}'
         # Errors grow without a producer, and only the work on their jobs frees them.
         if not is_direct or excess - sum(map(_measure_errors, queues)) < reserve:

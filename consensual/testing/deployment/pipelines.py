@@ -42,6 +42,10 @@ ROUTES = (0, 1, 2), (0, 1), (0, 2), (1, 2), (2,)
 KEEP = 20.0
 """The most seconds for which a result is kept."""
 
+OPERATOR_INTERVAL = 60.0
+"""Seconds after which failed jobs are dropped if they fill a quarter of the quota. That many may
+close their queue, and no worker can free them."""
+
 DRAIN_TIMEOUT = 300.0
 """Seconds within which all jobs must end, once faults and producers have stopped."""
 
@@ -347,9 +351,14 @@ class _Run:
             node.set_clock_rate(1.0)
             node.disk.write_time = simulation.world.write_time
         deadline = simulation.now + DRAIN_TIMEOUT
+        next_visit = simulation.now + OPERATOR_INTERVAL
         while not self._is_drained() and simulation.now < deadline:
             simulation.run(0.5)
             self._check_sizes()
+            if simulation.now >= next_visit:
+                next_visit += OPERATOR_INTERVAL
+                if self._measure_failed() >= self._limits.quota / 4:
+                    self._drop_failed()
         callers = self._callers
         if any(self._count_backlog()) or not callers.accepted <= callers.ended:
             unfinished = sorted(callers.accepted - callers.ended)
@@ -362,10 +371,23 @@ class _Run:
             elif not isinstance(call.error, ProcessCrashed | NodeStopped | StorageError | None):
                 self._report('calls_end_as_documented', repr(call))
 
-    def _count_backlog(self) -> list[int]:
-        """Return the unfinished jobs of each queue, on the node with the latest state."""
+    def _latest_queues(self) -> list[Queue[Order]]:
         node = max(self._simulation, key=lambda node: node.status.applied_index)
-        return [len(queue.jobs) for queue in _queues_of(node.machine)]
+        return _queues_of(node.machine)
+
+    def _count_backlog(self) -> list[int]:
+        return [len(queue.jobs) for queue in self._latest_queues()]
+
+    def _measure_failed(self) -> int:
+        return sum(job.size for queue in self._latest_queues() for job in queue.failed.values())
+
+    def _drop_failed(self) -> None:
+        client = self._simulation.clients[CLIENTS[0]]
+        for queue in _queues_of(client.object(Plant)):
+            for order in client.call(queue.list_failed()).result().values():
+                if not order.must_fail:
+                    self._report('every_job_ends', f'{order.job} has failed for good')
+            client.call(queue.drop_all_failed()).result()
 
     def _is_drained(self) -> bool:
         callers = self._callers
@@ -377,12 +399,7 @@ class _Run:
         """Check that kept results leave room and timers, and that nothing counts after them."""
         simulation = self._simulation
         settle(simulation)
-        client = simulation.clients[CLIENTS[0]]
-        for queue in _queues_of(client.object(Plant)):
-            for order in client.call(queue.list_failed()).result().values():
-                if not order.must_fail:
-                    self._report('every_job_ends', f'{order.job} has failed for good')
-            client.call(queue.drop_all_failed()).result()
+        self._drop_failed()
         self._check_accepted([Order('late', (0,))], delay=0.1)
         simulation.run(KEEP + 5.0)
         for node in simulation.running:

@@ -188,6 +188,14 @@ async def test_errors_of_a_backlog_do_not_take_the_reserve_from_direct(length):
 
 
 @in_virtual_time
+async def test_few_failed_jobs_do_not_close_the_next_stage_of_a_backlog():
+    async with open_shop() as (shop, _), working(shop.mails, give_up):
+        await shop.mails.wait(await shop.mails.put('x' * 2 * SHARE))
+        await shop.orders.put('x' * QUOTA)
+        assert await shop.mails.put('') == 2
+
+
+@in_virtual_time
 async def test_failed_jobs_cannot_pile_up_through_the_reserve():
     async with open_shop() as (shop, _), working(shop.orders, give_up):
         for size in QUOTA, 2 * SHARE:
