@@ -165,8 +165,8 @@ class Queue(Generic[T]):
         delay: seconds before which the job is not delivered. It needs a timer meanwhile.
         key: while a job with this key is ready, delayed or taken, only return the id of that one.
         keep: seconds for which `status` and `wait` know the job after its end, with the result of
-            its handler. That must be JSON within 1 MiB. Results count towards the quota. If one
-            would exceed it by a quarter, the oldest results of all queues are dropped early.
+            its handler. That must be JSON within 1 MiB. Results count towards the quota. If total
+            usage would exceed 125 % of it, the oldest results of all queues are dropped early.
         """
         now = context()
         if (key is not None or keep) and now.protocol_version < 4:  # by `direct`
@@ -227,14 +227,16 @@ class Queue(Generic[T]):
             function runs in a thread. An awaitable that it returns is awaited. A thread is not
             interrupted if its job is lost, so a long one should call `check_held`.
         concurrency: the number of jobs that run at a time. No job is taken ahead.
-        retry: when a job is tried again, after an exception or after the death of this process. An
-            attempt that the quota has ended does not count, unless only one is allowed.
+        retry: when a job is tried again, after an exception or after the death of this process. If
+            the handler fails because the quota refuses its `put`, the job loses no attempt. With a
+            limit of one attempt, the job fails instead.
         time_limit: seconds after which a handler is cancelled, and its attempt has failed. A thread
             cannot be stopped: there is a warning, its job stays held, and its outcome counts.
         grace: seconds that running jobs get after a stop; a further cancellation ends them. Then
-            the jobs are cancelled, and go back uncounted. Threads are waited for. In an outage, the
-            stop takes a few seconds more. A second Ctrl-C ends the blocking form at once, and under
-            `asyncio.run` it stops a node in this process: running attempts may then count as lost.
+            the jobs are cancelled, and return to the queue without losing an attempt. The worker
+            waits for threads to finish. In an outage, the stop takes a few seconds more.
+            A second Ctrl-C ends the blocking form at once, and under `asyncio.run` it stops a node
+            in this process: running attempts may then count as lost.
         ttl: seconds after which the cluster notices that this process has failed.
         stop: an event that stops the worker. Then this call returns.
 

@@ -139,7 +139,7 @@ class Cluster(NodeHandle[S]):
         `may_fork`, the daily comparison skips a large object. With `math.inf`, they are never
         compared in this way.
     quota: bytes that all queues may hold together, or `math.inf`; the same on all nodes. Default:
-        what fits into the memory of the smallest voter.
+        about a third of the smallest voter's memory, or a fifth with `data=None`; none on Windows.
 
     Use it as `async with Cluster(…) as cluster`: this waits until the cluster is ready.
 

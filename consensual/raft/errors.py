@@ -90,7 +90,7 @@ class ProgramOutdated(UnknownAction):
     """The cluster uses something that the version of this node does not have.
 
     The node did not start, stopped, or was not added. Its data is unchanged. Start the newest
-    version of the application that runs on any member. Earlier releases raised `UnknownAction`.
+    version of the application that runs on any member.
     """
 
 
@@ -233,6 +233,9 @@ class OutcomeUnknown(ConsensualError):
 
     Repeat the call only if doing it twice does no harm. Reading the state first is not enough: the
     first attempt may take effect after that.
+
+    To make a command safe to repeat, pass it an id that the caller chooses, such as an order
+    number. Let the command store the id in the state, and do nothing if it is already there.
     """
 
 
