@@ -52,8 +52,10 @@ def prepare_tests(release: Path, promised: Surface, folder: str, place: Path) ->
     """Copy a release without its package; return the arguments for Python that run a folder."""
     copytree(release, place, ignore=ignore_patterns('consensual'), dirs_exist_ok=True)
     OldSuite(place, promised).rewrite(f'tests/unit/{folder}'.replace('/', '.'))
+    # Most tests of the collections have the mark `more`.
+    marks = 'not long' if folder == 'collections' else 'not more and not long'
     return [
-        *('-m', 'pytest', f'tests/unit/{folder}', '-m', 'not more and not long', '--tb=short'),
+        *('-m', 'pytest', f'tests/unit/{folder}', '-m', marks, '--tb=short'),
         *('--override-ini', 'consensual_check_commands=false', f'--basetemp={place / "tmp"}'),
         *('-W', 'ignore::DeprecationWarning'),
         *(f'--deselect=tests/unit/{test}' for test in ACCEPTED['tests']),
