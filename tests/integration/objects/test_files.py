@@ -75,6 +75,7 @@ class WithOtherParameter:
         (WithOtherParameter, "the parameter 'amount' of 'add' since log entry"),
     ],
 )
+@pytest.mark.usefixtures('killed_at_stop')
 async def test_node_stops_if_its_program_does_not_fit_to_its_data(
     program: Any, message: str, tmp_path: Path
 ) -> None:
@@ -183,6 +184,7 @@ async def test_nodes_use_tls(tmp_path: Path) -> None:
     await a.stop()
 
 
+@pytest.mark.usefixtures('killed_at_stop')
 async def test_node_starts_from_a_snapshot_with_many_locks(tmp_path: Path) -> None:
     """They fill more than one line of the snapshot."""
     async with one_node(data=tmp_path) as cluster, AsyncExitStack() as held:

@@ -24,7 +24,7 @@ from tests.unit.objects.clusters import PEERS, three_nodes
 from tests.unit.objects.stock import Counter
 from tests.unit.objects.stored import stored_before
 
-pytestmark = in_virtual_time
+pytestmark = [*in_virtual_time, pytest.mark.usefixtures('killed_at_stop')]
 
 UPGRADE_TIME = 3
 """Seconds until a program is in use that all nodes have."""
