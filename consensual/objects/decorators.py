@@ -339,7 +339,7 @@ def _nested_call_error(method: Method) -> WaitingInsideProcessor:
     A snapshot can store its text as an outcome, so all nodes must have the same one.
     """
     running = current_handler.get()
-    is_earlier = running is not None and 'consensual 3' not in running.changes
+    is_earlier = running is not None and running.protocol_version < 3
     advice = (
         'move the code that both need to a method without a mark'
         if is_earlier
