@@ -250,37 +250,37 @@ class SimulatedNode(Generic[Made]):
         return self.life.call_node('solo', self.node.solo())
 
     def attach_nodes(
-        self, *nodes: Nodes, timeout: float = 30.0, voter: bool = True
+        self, *names: Nodes, timeout: float = 30.0, voter: bool = True
     ) -> Call[str | None]:
         """Add nodes to this node's cluster; see `Node.attach_nodes`."""
-        names = _names_of(nodes)
-        coroutine = self.node.attach_nodes(list(map(url_of, names)), timeout=timeout, voter=voter)
-        call = self.life.call_node(f'attach {names}', coroutine)
-        call.on_end(self._change_check(names, ()) if voter else self._change_check((), names))
+        members = _names_of(names)
+        coroutine = self.node.attach_nodes(list(map(url_of, members)), timeout=timeout, voter=voter)
+        call = self.life.call_node(f'attach {members}', coroutine)
+        call.on_end(self._change_check(members, ()) if voter else self._change_check((), members))
         return call
 
-    def detach_nodes(self, *nodes: Nodes, timeout: float = 30.0) -> Call[str | None]:
+    def detach_nodes(self, *names: Nodes, timeout: float = 30.0) -> Call[str | None]:
         """Remove nodes from this node's cluster; see `Node.detach_nodes`."""
-        names = _names_of(nodes)
-        coroutine = self.node.detach_nodes(list(map(url_of, names)), timeout=timeout)
-        call = self.life.call_node(f'detach {names}', coroutine)
-        call.on_end(self._change_check((), names))
+        members = _names_of(names)
+        coroutine = self.node.detach_nodes(list(map(url_of, members)), timeout=timeout)
+        call = self.life.call_node(f'detach {members}', coroutine)
+        call.on_end(self._change_check((), members))
         return call
 
-    def promote(self, *nodes: Nodes, timeout: float = 30.0) -> Call[None]:
+    def promote(self, *names: Nodes, timeout: float = 30.0) -> Call[None]:
         """Make replicas voters; see `Operations.promote`."""
-        names = _names_of(nodes)
-        coroutine = self.node.operations.promote(list(map(url_of, names)), timeout=timeout)
-        call = self.life.call_node(f'promote {names}', coroutine)
-        call.on_end(self._change_check(names, ()))
+        members = _names_of(names)
+        coroutine = self.node.operations.promote(list(map(url_of, members)), timeout=timeout)
+        call = self.life.call_node(f'promote {members}', coroutine)
+        call.on_end(self._change_check(members, ()))
         return call
 
-    def demote(self, *nodes: Nodes, timeout: float = 30.0) -> Call[None]:
+    def demote(self, *names: Nodes, timeout: float = 30.0) -> Call[None]:
         """Make voters replicas; see `Operations.demote`."""
-        names = _names_of(nodes)
-        coroutine = self.node.operations.demote(list(map(url_of, names)), timeout=timeout)
-        call = self.life.call_node(f'demote {names}', coroutine)
-        call.on_end(self._change_check((), names))
+        members = _names_of(names)
+        coroutine = self.node.operations.demote(list(map(url_of, members)), timeout=timeout)
+        call = self.life.call_node(f'demote {members}', coroutine)
+        call.on_end(self._change_check((), members))
         return call
 
     def _change_check(
