@@ -261,6 +261,7 @@ class Lifecycle:
         run = self.run
         if run is None:
             return
+        run.runtime.is_stopping = True
         try:
             await run.expiry_requests.record_time()
             await self._agree_and_hand_over(run)

@@ -44,6 +44,7 @@ from consensual.raft.core.messages import (
     ReportReply,
     Request,
     Route,
+    TimeoutNow,
 )
 from consensual.raft.core.raft import Raft
 from consensual.raft.core.snapshot_transfer import UnreadChunk
@@ -87,6 +88,7 @@ class RaftRuntime:
     state: the state of the Raft core; set by `start`. Do not modify it.
     recovered_index: the entries up to this one were loaded from the storage, so they are from
         before this start. It decreases if a leader replaces some of them, or the log is erased.
+    is_stopping: a clean stop has begun. The node still works, but takes over no leadership.
     components: the other components of the driver, called in each turn. Must be set before the
         start.
     make_report: returns this node's `MemberReport` as JSON text. Must be set before the start.
@@ -118,6 +120,7 @@ class RaftRuntime:
         self.settings = settings
         self.metrics_reporter = metrics_reporter
         self.recovered_index = 0
+        self.is_stopping = False
         self.address = address
         self.random = random
         # The context variables of all turns. Otherwise each turn would have those of some caller.
@@ -378,6 +381,8 @@ class RaftRuntime:
             )
         if type(request) is InstallSnapshot and not self.streams.make_room(self.state):
             return on_reply(Refused(Reason.BUSY))  # the leader goes on after its next heartbeat
+        if self.is_stopping and type(request) is TimeoutNow:
+            return on_reply(Refused(Reason.BUSY))  # the leader would wait for it in vain
         self._last_request_id += 1
         self._reply_callbacks[self._last_request_id] = on_reply
         return self.add_event(RequestReceived(self._last_request_id, request))

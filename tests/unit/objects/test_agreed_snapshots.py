@@ -1,5 +1,6 @@
 """Agreed snapshots keep the past from edited code, and never make a wrong state final."""
 
+import asyncio
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -7,6 +8,7 @@ from functools import cached_property
 import pytest
 
 from consensual import command, context
+from consensual.collections import Counter
 from consensual.machines import KeyValueStore
 from consensual.raft.driver.background.agreement import Answer, read_marker
 from consensual.raft.errors import (
@@ -18,7 +20,7 @@ from consensual.raft.errors import (
     SnapshotFailed,
 )
 from consensual.testing import Simulation
-from tests.unit.objects.clusters import use_protocol
+from tests.unit.objects.clusters import three_nodes, use_protocol
 
 HEARTBEAT = 0.4
 STOP_TIME = 2 * 5 * HEARTBEAT
@@ -195,6 +197,23 @@ def test_stop_keeps_its_time_if_the_others_are_silent(is_leader):
         began_at = simulation.now
         node.stop().result()
         assert simulation.now - began_at < STOP_TIME + 0.01
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_leader_does_not_hand_over_to_a_voter_that_stops_with_it():
+    async with three_nodes(Counter) as nodes:
+        await nodes[0].state.add(1)
+        terms = []
+
+        async def note_terms(node):
+            async for status in node.watch():
+                terms.append(status.term)  # noqa: PERF401 - shared by all nodes
+
+        term = nodes[0].node.status.term
+        watches = [note_terms(each.node) for each in nodes]
+        await asyncio.gather(*watches, *(each.stop() for each in nodes))
+        assert max(terms) == term
 
 
 def test_voter_that_stops_takes_its_digest_back():
