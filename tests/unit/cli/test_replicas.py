@@ -16,7 +16,7 @@ async def test_replica_is_attached_shown_promoted_and_demoted(capsys: Output) ->
         assert await consensual('probe', '--ready', '--timeout', 30, '--node', second.url) == 0
         assert await consensual('upgrade', '--ignore-replicas', '--node', first.url) == 0
         assert await consensual('status', '--wait', 1, '--node', first.url) == 0
-        rows = [line.split() for line in capsys.readouterr().out.splitlines()]
+        rows = [line.replace(',', '').split() for line in capsys.readouterr().out.splitlines()]
         assert [row[0] for row in rows if 'replica' in row] == [second.status.id]
         assert [member.get('isLearner') for member in members_of(first)] == [None, True]
         assert await consensual('promote', second.url, '--node', first.url) == 0

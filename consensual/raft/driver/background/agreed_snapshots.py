@@ -153,7 +153,7 @@ class AgreedSnapshots(Component):
         state = self._runtime.state
         find_omission = self._applier.machine.hooks.find_omission
         if find_omission is None:
-            return f'has no replicated object. To take one, {BY_HAND}'
+            return f'has no replicated object. For a snapshot by hand, {BY_HAND}'
         if omission := find_omission():
             return f'{omission}. If no state is lost by that, {BY_HAND}'
         if state.settings.snapshot_every > SNAPSHOT_EVERY:
