@@ -56,7 +56,7 @@ def check_progress(queue: 'Queue[T]', timers: Iterable[Mapping[str, Any]]) -> No
             raise ValueError(f'the result of the job {number} would never expire: {advice}')
     if ('consensual_expire_results', None) not in latest:
         results = queue.consensual_results
-        if results.kept and results.timer_at is not None:
+        if results.kept:
             raise ValueError(f'the kept results would never expire: {advice}')
         results.timer_at = None
 

@@ -177,7 +177,6 @@ class Queue(Generic[T]):
         if not self._has_room():
             raise OverflowError(f'the queue is full: it has {len(self.jobs)} jobs')
         room.admit(self, now)
-        results.plan_expiry(self)  # in case that no timer was left for them
         return lifecycle.add(self, Job(item, priority), delay, key, keep, now)
 
     @command
@@ -481,7 +480,6 @@ class Queue(Generic[T]):
     def end_delay(self, id: int) -> None:  # noqa: A002
         """Make a delayed job ready. Its timer calls this."""
         lifecycle.end_delay(self, id)
-        results.plan_expiry(self)
 
     @command
     def consensual_expire_results(self) -> None:
@@ -492,7 +490,6 @@ class Queue(Generic[T]):
     def consensual_expire(self, id: int) -> None:  # noqa: A002
         """Forget a result of protocol version 4. Its timer calls this."""
         legacy.expire(self, id)
-        results.plan_expiry(self)
 
     # Steps that existing subclasses call or replace.
 

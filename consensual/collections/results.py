@@ -5,12 +5,11 @@ worker's report is never refused. So far above the quota, the oldest ones of all
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, TypeVar
 
-from consensual import Metric, Overloaded, Problem, context, estimate_size, quota_of
+from consensual import Metric, Problem, context, estimate_size, quota_of
 from consensual.collections import legacy, room
 from consensual.collections.jobs import JobStatus, Kept, Results
 
@@ -33,7 +32,8 @@ EXPIRY_PAGE = 1000
 OVERDUE = 60.0
 """Seconds after which a late timer is set again: a command may have moved the queue elsewhere."""
 
-TIMER = 'consensual results'
+TIMER = '@consensual.cleanup'
+"""The key that gets a timer even if none is left; see `Context.call_later`."""
 
 
 def find(queue: 'Queue[T]', number: int) -> Kept | None:
@@ -97,7 +97,7 @@ def _prune(heap: list[tuple[T, int]], kept: dict[int, Kept]) -> None:
 
 
 def plan_expiry(queue: 'Queue[T]') -> None:
-    """Set the timer, unless it is early enough. If none is left, a later call does that."""
+    """Set the timer, unless it is early enough."""
     results = queue.consensual_results
     if not results.by_expiry:
         return
@@ -106,9 +106,8 @@ def plan_expiry(queue: 'Queue[T]') -> None:
     due_at = max(until, now.time)
     if results.timer_at is not None and now.time - OVERDUE < results.timer_at <= due_at:
         return
-    with suppress(Overloaded):
-        now.call_later(due_at - now.time, queue.consensual_expire_results, key=TIMER)
-        results.timer_at = due_at
+    now.call_later(due_at - now.time, queue.consensual_expire_results, key=TIMER)
+    results.timer_at = due_at
 
 
 def expire(queue: 'Queue[T]') -> None:

@@ -112,7 +112,8 @@ class Context(Struct, frozen=True):
             replicated object has keys of its own, and its path counts towards their length.
 
         Raises `UnknownAction` and `InvalidParameters`. Raises `Overloaded` beyond 1,048,576 timers,
-        or 134,217,728 characters in the keys, names and parameters of all timers.
+        or 134,217,728 characters in the keys, names and parameters of all timers. These limits
+        never refuse the key '@consensual.cleanup', which is for a timer that frees memory.
         """
         self._scheduler().call_later(self.time, seconds, action, arguments, keywords, _scoped(key))
 

@@ -43,6 +43,9 @@ from consensual.raft.interfaces import Context, EncodeCall
 from consensual.raft.schedule.state import Schedule, Timer
 from consensual.raft.schema.compatibility import commands_of
 
+CLEANUP_KEY = '@consensual.cleanup'
+"""The key of the one timer of each part that no limit refuses, because it frees memory."""
+
 MAX_KEY_SIZE = 1024
 """Maximum size of the key of a timer, in bytes of UTF-8."""
 
@@ -136,6 +139,9 @@ class Scheduler:
                 'as one positional argument'
             )
         text = _fit(name, text, handler, active)
+        is_cleanup = key is not None and key.endswith(CLEANUP_KEY)  # after the path of its part
+        if not is_cleanup or active.release < 5:
+            self.schedule.check_room(key, name, text)
         # A snapshot cannot contain subclasses of float and str.
         self.schedule.set_timer(time + float(max(0, seconds)), key, str.__str__(name), text)
 

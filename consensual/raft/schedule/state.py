@@ -230,12 +230,9 @@ class Schedule:
 
     # Timers.
 
-    def set_timer(self, time: float, key: str | None, action: str, text: str) -> None:
-        """Add a timer, in place of one with the same key.
-
-        Raises `Overloaded`, and changes nothing, if that would exceed a limit.
-        """
-        timer = Timer(time, self._serial + 1, key, action, text)
+    def check_room(self, key: str | None, action: str, text: str) -> None:
+        """Raise `Overloaded` if `set_timer` would exceed a limit."""
+        timer = Timer(0.0, 0, key, action, text)
         replaced = None if key is None else self._timers_by_key.get(key)
         count = self._timer_count + (replaced is None)
         size = self._timers_size + timer.size - (0 if replaced is None else replaced.size)
@@ -245,8 +242,12 @@ class Schedule:
                 f'characters, and the limits are {MAX_TIMERS} and {MAX_TIMERS_SIZE}. Cancel '
                 'timers that are not needed, and keep large values in the state'
             )
-        if replaced is not None:
-            self.remove_timer(replaced)
+
+    def set_timer(self, time: float, key: str | None, action: str, text: str) -> None:
+        """Add a timer, in place of one with the same key."""
+        if key is not None:
+            self.cancel_timer(key)
+        timer = Timer(time, self._serial + 1, key, action, text)
         self._serial = timer.serial
         self._add_timer(timer)
 

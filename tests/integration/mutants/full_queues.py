@@ -26,7 +26,7 @@ FULL_QUEUES = (
         Edit(
             RESULTS,
             '(kept.until, number))\n    plan_expiry(queue)',
-            '(kept.until, number))\n    with suppress(Overloaded): '
+            '(kept.until, number))\n    with legacy.suppress(legacy.ConsensualError): '
             'context().call_later(kept.until - context().time, queue.consensual_expire_results)',
         ),
         'the kept results of a queue share one timer',

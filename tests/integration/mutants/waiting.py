@@ -68,8 +68,8 @@ WAITING = (
         'replaced_timer_stays',
         Edit(
             'schedule/state.py',
-            'self.remove_timer(replaced)',
-            'self.remove_timer(replaced) or self._add_timer(replaced._replace(key=None))',
+            'self.cancel_timer(key)',
+            'key = None if self.has_timer(key) else key',
         ),
         'a timer that was replaced does not run',
         100,

@@ -364,6 +364,16 @@ async def test_oldest_results_of_any_queue_give_way_only_a_quarter_above_the_quo
 
 
 @in_virtual_time
+async def test_results_expire_although_another_queue_has_all_timers(monkeypatch):
+    monkeypatch.setattr('consensual.raft.schedule.state.MAX_TIMERS', 1)
+    async with open_shop() as (shop, _):
+        await shop.mails.put('', delay=100)
+        number = await keep_result(shop.orders, 1, keep=10)
+        await asyncio.sleep(11)
+        assert await shop.orders.status(number) == JobStatus('gone')
+
+
+@in_virtual_time
 async def test_shortage_of_timers_is_a_problem_and_loses_no_result(monkeypatch):
     monkeypatch.setattr('consensual.raft.schedule.state.MAX_TIMERS', 1)
     async with open_shop() as (shop, node):
