@@ -242,7 +242,8 @@ class MemberReports:
     agreed_index: another one, which `AgreedSnapshots` sets.
     explain_no_agreed_snapshot: returns that field of this node's status.
     latest, rounds: the reports that were collected last, and the number of collections so far.
-        `latest` leaves out silent replicas, because no activation waits for them.
+        `latest` leaves out silent replicas, because no activation waits for them, and the lost
+        incarnation of a node whose new one replies.
     is_awaited: a call waits for the next collection, which `Upgrades` starts.
     """
 
@@ -327,10 +328,12 @@ class MemberReports:
             return {me: self.make()}
         reports = await self.collect_from(members)
         if replicas:
+            replying = {member.id for member, report in reports.items() if not report.error}
+            excused = {it for it in reports if configuration.is_replica(it) or it.id in replying}
             self.latest = {
                 member: report
                 for member, report in reports.items()
-                if not (report.error and configuration.is_replica(member))
+                if not (report.error and member in excused)
             }
             self.rounds += 1
         return reports

@@ -410,3 +410,22 @@ async def test_leader_keeps_the_entries_that_a_slow_replica_lacks() -> None:
         cluster.network.heal()
         assert await cluster['r'].query('entries') == [*range(10)]
         assert cluster.network.sent['a', 'r', MessageKind.INSTALL_SNAPSHOT] == 0
+
+
+async def test_lost_incarnation_is_not_named_as_a_member_that_lacks_a_command() -> None:
+    async def lose_replies_of_the_learner(deliver: Any) -> Any:
+        reply = await deliver()
+        return await cut(deliver) if cluster['c'].status.learners else reply
+
+    ledger = Ledger()
+    ledger.processors = {**ledger.processors, 'new': str}
+    async with Cluster('abc') as cluster:
+        cluster.crash('c')
+        # It never catches up, so both of its incarnations stay members.
+        cluster.network.add(
+            lose_replies_of_the_learner, receiver='c', kinds=[MessageKind.APPEND_ENTRIES]
+        )
+        await cluster.make('c', state_machine=ledger).start()
+        await cluster.until(lambda: cluster['c'].status.learners)
+        with pytest.raises(NotInUse, match=r'newest version on a, b$'):
+            await cluster['c'].execute('new', timeout=20)
