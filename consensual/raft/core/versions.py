@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from consensual.raft.schema import compatibility
 
-RELEASE = 5
+RELEASE = 6
 """The protocol version of this release.
 
 `consensual N` names all that protocol version N changes in messages, entries, state and files.

@@ -1,7 +1,10 @@
-"""Release 4 opens the files of the present code until protocol version 5 is activated."""
+"""An earlier release opens the files of the present code until a later protocol is activated."""
 
 from pathlib import Path
 
+import pytest
+
+from consensual.raft import RELEASE
 from tests.integration.releases.history import ROOT, check_out, run_with
 from tests.integration.releases.inventory import read_releases
 
@@ -40,11 +43,12 @@ except ConsensualError:
 """
 
 
-def test_release_4_opens_the_files_until_the_activation(tmp_path: Path) -> None:
+@pytest.mark.parametrize('release', range(4, RELEASE))
+def test_earlier_release_opens_the_files_until_the_activation(release: int, tmp_path: Path) -> None:
     def run(code: Path, *steps: str) -> str:
         return run_with(code, '-c', PROGRAM, tmp_path / 'data', *steps).strip()
 
-    old = check_out(read_releases()[4]['commit'], tmp_path / 'code', 'consensual')
-    assert [run(old), run(ROOT), run(old)] == [f'{n} consensual 4' for n in (1, 2, 3)]
-    assert run(ROOT, 'upgrade', 'take_agreed_snapshot') == '4 consensual 5'
-    assert [run(old), run(ROOT)] == ['refused', '5 consensual 5']
+    old = check_out(read_releases()[release]['commit'], tmp_path / 'code', 'consensual')
+    assert [run(old), run(ROOT), run(old)] == [f'{n} consensual {release}' for n in (1, 2, 3)]
+    assert run(ROOT, 'upgrade', 'take_agreed_snapshot') == f'4 consensual {RELEASE}'
+    assert [run(old), run(ROOT)] == ['refused', f'5 consensual {RELEASE}']

@@ -6,7 +6,7 @@ from typing import Any
 
 from consensual.objects.codec.capture import StateCopier
 from consensual.objects.codec.comparison import Comparison
-from consensual.objects.codec.rules import RULES
+from consensual.objects.codec.rules import rules_of
 from consensual.raft.chunks import Divided
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.core.versions import RELEASE
@@ -21,7 +21,7 @@ from consensual.raft.driver.apply.snapshot_codec import (
 
 def write(type_: Any, value: Any, *, protocol: int = RELEASE) -> list[bytes]:
     """Return the lines of a value that is as deep in the state as an attribute of a `Cluster`."""
-    view = StateCopier(type_, 'the value').view(value, Comparison(), RULES[protocol])
+    view = StateCopier(type_, 'the value').view(value, Comparison(), rules_of(protocol))
     return [*without_steps(encode_in_batches(Divided(parts=Divided(part=Divided(value=view)))))]
 
 
@@ -29,7 +29,7 @@ def read(type_: Any, lines: list[bytes], *, protocol: int = RELEASE) -> tuple[An
     """Return the value of these lines, and the number of steps in which it was restored."""
     data = b''.join(join_lines([*session_lines(Sessions()), *lines]))
     state = decode(BytesIO(data), is_divided=True).state['parts']['part']['value']
-    return count_steps(StateCopier(type_, 'the value').restore_in_steps(state, RULES[protocol]))
+    return count_steps(StateCopier(type_, 'the value').restore_in_steps(state, rules_of(protocol)))
 
 
 def count_steps(steps: Generator[None, None, Any]) -> tuple[Any, int]:

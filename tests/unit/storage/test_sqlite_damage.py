@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft import Write
+from consensual.raft import RELEASE, Write
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed
 from consensual.storage.sqlite import schema as records
 from consensual.storage.sqlite import writer
@@ -312,7 +312,7 @@ async def test_other_files_and_newer_formats_are_refused_and_left_as_they_are(
     for path, error, text in (
         (notes, StorageCorrupted, r'notes\.txt is not an SQLite file'),
         (other, StorageFailed, r'other\.db is an SQLite file of another application'),
-        (newer, StorageFailed, r'node\.db has format 99.*up to 6: use the version'),
+        (newer, StorageFailed, rf'node\.db has format 99.*up to {RELEASE + 1}: use the version'),
     ):
         content = path.read_bytes()
         with pytest.raises(error, match=text):
