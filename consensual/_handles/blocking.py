@@ -32,6 +32,7 @@ from consensual.raft.calls.bulk import AnyCommand, BlockingBulkCall, R
 from consensual.raft.calls.holding import Holding, adopt, find_noticed_loss, holdings_of
 from consensual.raft.errors import ConsensualError, InvalidParameters, LeaseLost, LockLost
 from consensual.raft.interfaces import Lease
+from consensual.raft.unawaited import refuse_coroutine
 
 P = ParamSpec('P')
 Result = TypeVar('Result')
@@ -123,7 +124,8 @@ class BlockingHandle:
 
         job: an ordinary function, which is called in this thread. It is not interrupted if the lock
             is lost, so a long job should call `check_held`. After its `LockLost`, this call waits
-            for the lock again. The protected resource must check the token.
+            for the lock again. The protected resource must check the token. If it returns a
+            coroutine, this call raises `InvalidParameters`.
         name, every, ttl: see `Cluster.run_exclusively`, also for the result and the errors.
         grace: has no effect here, because the cleanup of a thread is never cut off.
 
@@ -151,12 +153,13 @@ class BlockingHandle:
 
 def _call_job(name: str, job: Callable[[int], Result], token: int) -> Result:
     try:
-        return job(token)
+        result = job(token)
     except Exception as error:
         is_loss = isinstance(error, LockLost | LeaseLost) and find_noticed_loss() is not None
         if is_loss or is_from_signal_handler(error):
             raise
         raise JobFailed(name, error) from error
+    return refuse_coroutine(result, f'the job {name!r}')
 
 
 class BlockingObject:

@@ -48,6 +48,7 @@ from consensual.raft import SupportsSnapshot
 from consensual.raft.chunks import Batches, Divided, join
 from consensual.raft.parameters import check_round_trip
 from consensual.raft.schema.types import Record, Schema
+from consensual.raft.unawaited import refuse_coroutine
 
 SLICE_SIZE = 100
 """Items of a large container that are converted at once."""
@@ -576,14 +577,19 @@ class Attributes:
                 values[name] = await self.convert(name, None, rules)
         return values
 
-    def write(self, values: Any) -> None:
-        """Replace the state of the object."""
+    def write(self, values: Any, *, is_snapshot: bool = False) -> None:
+        """Replace the state of the object.
+
+        is_snapshot: raise if its own `restore` is async. An entry of the log must not fail by that.
+        """
         if self._is_own:
-            run_in(self._context(), self._instance.restore, values)
+            result = run_in(self._context(), self._instance.restore, values)
+            if is_snapshot:
+                refuse_coroutine(result, f'{self._class}.restore()')
             return
         for name, value in values.items():
             if isinstance(stored := self._stored[name], Attributes):
-                stored.write(value)
+                stored.write(value, is_snapshot=is_snapshot)
             else:
                 self._set(name, value)
         # What a `cached_property` has computed belongs to the state that was replaced.

@@ -14,12 +14,12 @@ from consensual._handles.methods import ClusterHandle, prepare_method, target_of
 from consensual._handles.proxy import CLEANS_UP, RemoteObject, caller_of
 from consensual._parts import AT_CALLER, MARK, find_method
 from consensual.objects.exceptions import Raises
-from consensual.objects.methods import Method, in_scope
+from consensual.objects.methods import Method, in_scope, reading
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.timer_log import TimerLog
 from consensual.raft import Context
 from consensual.raft.calls.bulk import PreparedCommand
-from consensual.raft.errors import NodeStopped, WaitingInsideProcessor
+from consensual.raft.errors import NodeStopped
 from consensual.raft.handlers import current_handler, forbid_in_handler, is_in_handler
 
 S = TypeVar('S')
@@ -109,6 +109,9 @@ def query(method: Any = None, *, raises: Raises = ()) -> Any:
     When the method is awaited, its result reflects every command that was completed before the
     call, on any node. The method must not change anything. In contrast, a method without a
     decorator reads the state of this node, which may be out of date.
+
+    A query or a condition calls other queries by `direct`. A plain call raises
+    `WaitingInsideProcessor`.
 
     raises: see `command`.
 
@@ -302,8 +305,10 @@ def direct(
         call: Callable[[], R] = partial(typed.call_directly, instance, args, kwargs)
         if is_nested and part is not None:
             return cast(R, in_scope(part.path, call))
-        if is_nested or not described.is_command:
+        if is_nested:
             return call()
+        if not described.is_command:
+            return reading.run(call)
         if part is not None and part.caller is not None:
             raise RuntimeError(
                 f'direct() would run {described.name} on this node only, because its caller is not '
@@ -315,14 +320,20 @@ def direct(
     return run
 
 
+def _is_in_any_method() -> bool:
+    return is_in_handler() or reading.is_active()
+
+
 def _decorate(described: Method) -> Callable[..., Coroutine[Any, Any, Any]]:
     function = described.function
+    # A query may start a command, by `create_task`.
+    is_nested = is_in_handler if described.is_command else _is_in_any_method
 
     # Not async, so that a wrong call raises at once, and not only when it is awaited.
     @wraps(function)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        if is_in_handler():
-            raise _nested_call_error(described)
+        if is_nested():
+            raise described.explain_nested_call()
         part = ReplicatedPart.find(self)  # as `Method.locate`, which is slower
         if part is None or part.caller is None or (action := part.actions.get(function)) is None:
             raise described.explain_missing(self, part)
@@ -331,20 +342,3 @@ def _decorate(described: Method) -> Callable[..., Coroutine[Any, Any, Any]]:
 
     setattr(call, MARK, described)
     return call
-
-
-def _nested_call_error(method: Method) -> WaitingInsideProcessor:
-    """Return the error for a plain call in a command.
-
-    A snapshot can store its text as an outcome, so all nodes must have the same one.
-    """
-    running = current_handler.get()
-    is_earlier = running is not None and running.protocol_version < 3
-    advice = (
-        'move the code that both need to a method without a mark'
-        if is_earlier
-        else f'write direct(….{method.function.__name__})(…), with `from consensual import direct`'
-    )
-    return WaitingInsideProcessor(
-        f'{method.name}() goes through the cluster, so a command or query cannot call it: {advice}'
-    )

@@ -31,7 +31,7 @@ from consensual.objects.decimal_context import (
     warn_if_different,
 )
 from consensual.objects.exceptions import ENDED_BY_QUOTA
-from consensual.objects.methods import Method
+from consensual.objects.methods import Method, reading
 from consensual.objects.monitoring import Monitor
 from consensual.objects.overview import describe_methods, describe_parts
 from consensual.objects.parts import ReplicatedPart
@@ -131,7 +131,7 @@ class MethodMachine:
             encode_call=self._encode_call,
             overview=self._overview,
             find_omission=self._find_omission,
-            measure=self._monitor.measure,
+            measure=partial(reading.run, self._monitor.measure),
         )
 
     @property
@@ -214,7 +214,7 @@ class MethodMachine:
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
         state = {'': value} if self._is_single else value
-        self._write_all((yield from self._decode(state, self._rules)))
+        self._write_all((yield from self._decode(state, self._rules)), is_snapshot=True)
 
     @property
     def _is_single(self) -> bool:
@@ -263,8 +263,9 @@ class MethodMachine:
         """Return a handler with conditions. Commands that share `when` then share its line."""
         when, unless = method.bind_conditions(part.root, part.path)
         if unless is not None:
-            handler = replace(handler, unless=self._prepare(unless))
-        handler = replace(handler, when=self._prepare(when), when_key=method.when_key)
+            handler = replace(handler, unless=partial(reading.run, self._prepare(unless)))
+        when = partial(reading.run, self._prepare(when))
+        handler = replace(handler, when=when, when_key=method.when_key)
         first = self._first_with_condition.setdefault((part, method.when_id), handler)
         return replace(handler, when=first.when, when_key=first.when_key)
 
@@ -366,7 +367,7 @@ class MethodMachine:
                     ) from error
             return run_in(self._decimal, run, arguments)
 
-        return handle
+        return partial(reading.run, handle)
 
     def _read_initial(self) -> State:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
@@ -458,10 +459,10 @@ class MethodMachine:
     def _replace(self, state: State) -> None:
         self._write_all(finish(self._decode(state, MARKED_INITIAL)))
 
-    def _write_all(self, changes: 'Changes') -> None:
+    def _write_all(self, changes: 'Changes', *, is_snapshot: bool = False) -> None:
         for part in self.parts:
             part.put_back()
-        _write(changes)
+        _write(changes, is_snapshot=is_snapshot)
 
 
 class ObjectMachine(MethodMachine):
@@ -526,7 +527,7 @@ class ObjectMachine(MethodMachine):
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
-        self._write_all((yield from self._decode(value['parts'], self._rules)))
+        self._write_all((yield from self._decode(value['parts'], self._rules)), is_snapshot=True)
         for name, service in self._services.items():
             service.restore(join(value[name]))
         self.quota.set_limit(value.get('quota'))
@@ -595,6 +596,6 @@ Changes = list[tuple['Attributes', Any]]
 """Pairs of the attributes of a component, and the decoded values to write to them."""
 
 
-def _write(changes: Changes) -> None:
+def _write(changes: Changes, *, is_snapshot: bool = False) -> None:
     for attributes, values in changes:
-        attributes.write(values)
+        attributes.write(values, is_snapshot=is_snapshot)

@@ -2,12 +2,14 @@
 
 import inspect
 import sys
+from asyncio import current_task
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from copy import copy, deepcopy
 from functools import cached_property, partial
 from math import isfinite
 from operator import attrgetter
-from typing import Any
+from threading import local
+from typing import Any, TypeVar
 from warnings import warn
 
 import msgspec
@@ -25,9 +27,16 @@ from consensual.objects.parts import ReplicatedPart
 from consensual.objects.upgrades.legacy_refusals import find_field_in_message
 from consensual.objects.upgrades.older_nodes import ArgumentFields
 from consensual.raft import Lease
-from consensual.raft.errors import InvalidParameters, NodeStopped, ProcessorFailed
-from consensual.raft.handlers import current_handler
+from consensual.raft.errors import (
+    InvalidParameters,
+    NodeStopped,
+    ProcessorFailed,
+    WaitingInsideProcessor,
+)
+from consensual.raft.handlers import current_handler, is_in_handler
 from consensual.raft.parameters import CheckedText
+
+R = TypeVar('R')
 
 _NOT_AWAITED = frozenset(
     f'__{name}__'
@@ -38,6 +47,43 @@ _NOT_AWAITED = frozenset(
     )
 )
 """The special methods whose result Python drops or uses itself, so that nobody can await it."""
+
+
+class _Reading(local):
+    """Knows whether the running code belongs to a query, a condition or a method with `@metrics`.
+
+    Other threads and tasks do not, even an eager task whose first step runs inside of the query.
+    """
+
+    _reader: object = None
+
+    def run(self, function: Callable[..., R], *arguments: Any) -> R:
+        """Call a function that reads the object."""
+        outer = self._reader
+        self._reader = self._find_runner()
+        try:
+            return function(*arguments)
+        finally:
+            self._reader = outer
+
+    def is_active(self) -> bool:
+        """Return whether `run` has called the running code.
+
+        False while an entry is applied, which must have the same effect as in earlier releases.
+        """
+        if self._reader is None or is_in_handler():
+            return False
+        return self._reader is self._find_runner()
+
+    def _find_runner(self) -> object:
+        """Return the running task. Outside of tasks, this object stands for the thread."""
+        try:
+            return current_task() or self
+        except RuntimeError:  # no event loop runs
+            return self
+
+
+reading = _Reading()
 
 
 class Method:
@@ -205,13 +251,32 @@ class Method:
     def locate(self, instance: object) -> Target:
         """Return where the calls of this method of an object go.
 
-        Raises `RuntimeError` if the object is in no cluster, and `NodeStopped`.
+        Raises `RuntimeError` if the object is in no cluster, and `NodeStopped`. Raises
+        `WaitingInsideProcessor` for a query inside of a query.
         """
+        if not self.is_command and reading.is_active():
+            raise self.explain_nested_call()
         part = ReplicatedPart.find(instance)
         if part is None or part.caller is None or self.function not in part.actions:
             raise self.explain_missing(instance, part)
         action = part.actions[self.function]
         return Target(part.caller, action, part.methods[action])
+
+    def explain_nested_call(self) -> WaitingInsideProcessor:
+        """Return the error for a plain call in a command, a query or a condition.
+
+        A snapshot can store its text as an outcome, so all nodes must have the same one.
+        """
+        running = current_handler.get()
+        if running is not None and running.is_active and running.protocol_version < 3:
+            advice = 'move the code that both need to a method without a mark'
+        else:
+            name = self.function.__name__
+            advice = f'write direct(….{name})(…), with `from consensual import direct`'
+        return WaitingInsideProcessor(
+            f'{self.name}() goes through the cluster, so a command or query cannot call it: '
+            f'{advice}'
+        )
 
     def explain_missing(self, instance: object, part: ReplicatedPart | None) -> Exception:
         """Return why this method of an object cannot be called."""

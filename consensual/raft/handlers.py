@@ -39,6 +39,7 @@ from consensual.raft.overview import MethodOverview
 from consensual.raft.parameters import SIZE_LIMIT, CheckedText
 from consensual.raft.schema.compatibility import describe_names
 from consensual.raft.schema.types import Addition, decode
+from consensual.raft.unawaited import warn_of_async
 
 if TYPE_CHECKING:
     from consensual.raft.schedule.scheduler import Scheduler
@@ -86,6 +87,9 @@ def collect_processors(
                 'pass CommandHandler(handler, check=handler.check); else CommandHandler(handler)',
                 name,
             )
+        options = 'check', 'validate', 'when', 'unless'
+        warn_of_async(handler_of(processor), options, f'the handler for {name!r}')
+    warn_of_async(state_machine, ['reset', 'restore'], 'the state machine')
     return with_conditional_forms(handlers)
 
 

@@ -23,6 +23,7 @@ from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.status import count_up_to
 from consensual.raft.interfaces import Observer
+from consensual.raft.unawaited import warn_of_async
 
 
 @with_old_names
@@ -149,6 +150,8 @@ class MetricsReporter(Component):
 
         state: the state of the Raft core; None if the node is not running.
         """
+        methods = [name for name in vars(Observer) if not name.startswith('_')]
+        warn_of_async(observer, methods, 'an observer')
         if not self.observers:
             self.start(state)
         self.observers.append(observer)

@@ -8,6 +8,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from consensual.raft.unawaited import refuse_coroutine
+
 MOST_STEPS_AT_ONE_TIME = 1_000_000
 """After this many steps without time passing, `run` and `run_until` raise `RuntimeError`."""
 
@@ -87,7 +89,7 @@ class VirtualClock:
         """
         end = self.now + limit
         self._steps_before = self.steps
-        while not is_true():
+        while not refuse_coroutine(is_true(), 'the condition of run_until'):
             if not self._step(end):
                 if not self._scheduled:
                     raise Deadlock(

@@ -32,6 +32,7 @@ from consensual.raft.errors import (
 from consensual.raft.handlers import admit, forbid_in_handler, text_for_log
 from consensual.raft.offered_names import suggest
 from consensual.raft.parameters import CheckedText
+from consensual.raft.unawaited import refuse_coroutine
 from consensual.raft.validation import check_timeout
 
 if TYPE_CHECKING:
@@ -291,7 +292,7 @@ class ClientSessions:
             )
         value = handler.decode(text_for_log(action, parameters.check(action, text), handler))
         unless = None if handler.unless is None else partial(handler.unless, value)
-        return (lambda: 'true' if when(value) else 'false'), unless
+        return (lambda: 'true' if refuse_coroutine(when(value), '`when`') else 'false'), unless
 
     def _running(self) -> 'Run':
         """Return the current run of the node; raise the reason if the node is not running."""

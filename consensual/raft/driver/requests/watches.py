@@ -33,8 +33,15 @@ from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import AppliedCommands
 from consensual.raft.driver.requests.lines import Line, Lines
 from consensual.raft.driver.runtime import RaftRuntime
-from consensual.raft.errors import ConsensualError, NoLeader, NotMember, TooManyWaiting
+from consensual.raft.errors import (
+    ConsensualError,
+    InvalidParameters,
+    NoLeader,
+    NotMember,
+    TooManyWaiting,
+)
 from consensual.raft.overview import Gauge, Problem
+from consensual.raft.unawaited import refuse_coroutine
 
 LIMIT = 10_000
 """Maximum number of calls of each kind that wait on one node; see `calls.places`."""
@@ -495,10 +502,17 @@ def _wake_exempt(watch: _Watch, calls: Iterable[Future[str]]) -> None:
         if future.done() or future not in watch.exemptions:
             continue
         try:
-            is_exempt = bool(watch.exemptions[future]())
+            result = watch.exemptions[future]()
+            is_exempt = bool(result)
         except BaseException:  # noqa: BLE001 - of the user's function; its command will raise it
-            is_exempt = True
-        if is_exempt:
+            result = is_exempt = True
+        if not is_exempt:
+            continue
+        try:
+            refuse_coroutine(result, '`unless`')
+        except InvalidParameters as error:  # its command would take the coroutine for true
+            future.set_exception(error)
+        else:
             future.set_result(HOLDS)
 
 

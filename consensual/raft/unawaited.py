@@ -1,0 +1,46 @@
+"""Errors and warnings for an async function where the library calls a plain one.
+
+Its coroutine would be dropped, or taken for a true value. Nothing here may be used while an entry
+is applied: nodes of earlier releases apply it without these checks, and must get the same state.
+"""
+
+import logging
+from collections.abc import Iterable
+from inspect import iscoroutinefunction
+from types import CoroutineType
+from typing import TypeVar
+
+from consensual.raft.errors import InvalidParameters
+
+Result = TypeVar('Result')
+
+logger = logging.getLogger('consensual')
+
+
+def refuse_coroutine(result: Result, function: str) -> Result:
+    """Return the result of a user's function. Raises `InvalidParameters` if it is a coroutine.
+
+    function: its name, for the error text.
+    """
+    if isinstance(result, CoroutineType):
+        result.close()
+        raise InvalidParameters(
+            f'{function} has returned a coroutine, which nobody awaits, so {result.__qualname__}() '
+            'has not run: use an ordinary function, without `async`'
+        )
+    return result
+
+
+def warn_of_async(owner: object, names: Iterable[str], description: str) -> None:
+    """Log a warning for each of these attributes that is an async function.
+
+    No error: the rest of such a program works, and its node must still start after an upgrade.
+    """
+    for name in names:
+        if iscoroutinefunction(getattr(owner, name, None)):
+            logger.warning(
+                '`%s` of %s never runs, because it is async and nobody awaits it: make it an '
+                'ordinary function',
+                name,
+                description,
+            )

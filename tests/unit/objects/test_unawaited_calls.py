@@ -1,0 +1,209 @@
+"""A coroutine that nobody awaits is an error. It never counts as a true value, or as work done."""
+
+import asyncio
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from consensual import InvalidParameters, command, direct, metrics, query, with_timeout
+from consensual.collections import Counter, Set
+from consensual.objects.machine import ObjectMachine
+from consensual.raft import CommandHandler
+from consensual.raft.calls.waiting import CONDITIONAL
+from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
+from consensual.testing import Simulation
+from tests.support.cluster import make_nodes, urls_of
+from tests.unit.objects.clusters import blocking_node, one_node
+
+ADVICE = r'write direct\(….contains\)'
+
+DROPS_COROUTINE = pytest.mark.filterwarnings('ignore:coroutine .* was never awaited')
+
+
+async def refuse(*_: object) -> bool:
+    return False
+
+
+@dataclass
+class Site:
+    admins: Set[str] = field(default_factory=Set[str])
+    visits: int = 0
+
+    @query
+    def role(self, user: str) -> str:
+        return 'admin' if self.admins.contains(user) else 'guest'
+
+    @query
+    def hurried_role(self, user: str) -> str:
+        return 'admin' if with_timeout(self.admins.contains, 1)(user) else 'guest'
+
+    @query
+    def role_after_direct(self, user: str) -> str:
+        direct(self.admins.contains)(user)
+        return 'admin' if self.admins.contains(user) else 'guest'
+
+    @query
+    def correct_role(self, user: str) -> str:
+        return 'admin' if direct(self.admins.contains)(user) else 'guest'
+
+    @command(when=lambda self, user: not self.admins.contains(user))
+    def visit(self, user: str) -> None:  # noqa: ARG002
+        self.visits += 1
+
+    @command(when=lambda self: refuse(self))  # noqa: PLW0108 - hides that it is async
+    def async_when(self) -> None:
+        self.visits += 1
+
+    @command(when=lambda _: False, unless=lambda self: refuse(self))  # noqa: PLW0108
+    def async_unless(self) -> None:
+        self.visits += 1
+
+    @command(when=lambda self: direct(self.hurried_role)('ann') == 'admin')
+    def hurried_visit(self) -> None:
+        self.visits += 1
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize(
+    'call',
+    [
+        lambda cluster: cluster.state.role('ann'),
+        lambda cluster: cluster.state.hurried_role('ann'),
+        lambda cluster: cluster.state.role_after_direct('ann'),
+        lambda cluster: anext(cluster.watch(cluster.state.role, 'ann')),
+        lambda cluster: direct(cluster.state.role)('ann'),
+        lambda cluster: with_timeout(cluster.state.visit, 1)('ann'),
+    ],
+)
+async def test_query_in_a_query_or_condition_names_the_direct_form(call: Any) -> None:
+    async with one_node(Site()) as cluster:
+        with pytest.raises(WaitingInsideProcessor, match=ADVICE):
+            await call(cluster)
+        assert await cluster.state.correct_role('ann') == 'guest'
+
+
+@pytest.mark.parametrize('name', ['role', 'visit'])
+def test_client_gets_that_advice(name: str) -> None:
+    with Simulation(Site, seed=1, is_traced=False) as simulation:
+        simulation.start_cluster(1)
+        client = simulation.client()
+        method = with_timeout(getattr(client.object(Site), name), 1)
+        with pytest.raises((WaitingInsideProcessor, ProcessorFailed), match=ADVICE):
+            client.call(method('ann')).result()
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_query_in_metrics_is_a_problem() -> None:
+    class Measured(Site):
+        @metrics
+        def measure(self, _: float) -> Any:
+            return [] if self.admins.contains('ann') else ()
+
+    async with one_node(Measured()) as cluster:
+        (problem,) = cluster.node.measure_parts()
+        assert 'direct(….contains)' in problem.text
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize('is_eager', [False, True] if sys.version_info >= (3, 12) else [False])
+async def test_other_tasks_and_threads_use_the_cluster_while_a_query_runs(is_eager: bool) -> None:
+    calls = []
+
+    async def read(page: Any) -> bool:
+        return await page.admins.contains('ann')
+
+    @dataclass
+    class Page(Site):
+        hits: Counter = field(default_factory=Counter)
+
+        @query
+        def show(self) -> None:
+            options = {'eager_start': True} if is_eager else {}
+            calls.append(asyncio.create_task(self.hits.add(1)))
+            calls.append(asyncio.Task(read(self), loop=asyncio.get_running_loop(), **options))
+            with ThreadPoolExecutor() as pool:
+                calls.append(pool.submit(self.admins.contains, 'ann').result())
+
+    async with one_node(Page()) as cluster:
+        await cluster.state.show()
+        assert await asyncio.gather(*calls) == [1, False, False]
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize('name', ['when', 'unless'])
+async def test_call_is_refused_if_its_condition_returns_a_coroutine(name: str) -> None:
+    async with one_node(Site()) as cluster:
+        with pytest.raises(InvalidParameters, match=f'`{name}` has returned a coroutine'):
+            await getattr(cluster.state, f'async_{name}')()
+        assert cluster.state.visits == 0
+
+
+@DROPS_COROUTINE
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize('name', ['async_when', 'async_unless', 'hurried_visit'])
+async def test_entry_with_such_a_condition_is_applied_as_by_earlier_releases(name: str) -> None:
+    async with one_node(Site()) as cluster:
+        await cluster.node.execute(name + CONDITIONAL, {})
+        assert cluster.state.visits == 1
+
+
+@pytest.mark.parametrize('every', [None, 0.001])
+def test_blocking_job_that_returns_a_coroutine_is_refused(every: float | None) -> None:
+    tokens = []
+
+    def job(token: int) -> object:
+        if tokens:
+            pytest.fail('the first run has counted as complete')
+        tokens.append(token)
+        return refuse()
+
+    with blocking_node() as cluster:
+        with pytest.raises(InvalidParameters, match="job 'report' has returned a coroutine"):
+            cluster.run_exclusively('report', job, every=every)
+        assert cluster.run_exclusively('report', lambda _: 'done') == 'done'
+
+
+@DROPS_COROUTINE
+def test_snapshot_does_not_count_as_restored_by_an_async_method() -> None:
+    class Own(Counter):
+        restore = refuse
+
+        def snapshot(self) -> int:
+            return 1
+
+    machine = ObjectMachine(Own())
+    with pytest.raises(InvalidParameters, match=r'Own.restore\(\) has returned a coroutine'):
+        machine.restore(machine.snapshot())
+
+
+def test_simulation_does_not_take_a_coroutine_for_a_met_condition() -> None:
+    with Simulation(Site, seed=1) as simulation, pytest.raises(InvalidParameters):
+        simulation.run_until(refuse)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize('name', ['check', 'validate', 'when', 'unless'])
+async def test_async_option_of_a_handler_gets_a_warning(name: str, caplog: Any) -> None:
+    (node,) = make_nodes(urls_of('a'), processors={'add': CommandHandler(refuse, **{name: refuse})})
+    await node.stop()
+    assert f"`{name}` of the handler for 'add' never runs" in caplog.text
+
+
+@pytest.mark.asyncio
+async def test_async_method_of_a_machine_or_observer_gets_a_warning(caplog: Any) -> None:
+    both = SimpleNamespace(processors={}, reset=refuse, written=refuse, flush=refuse)
+    (node,) = make_nodes(urls_of('a'), state_machine=both)
+    node.observe(both)
+    await node.stop()
+    assert [text.partition(' never runs')[0] for text in caplog.messages] == [
+        '`reset` of the state machine',
+        '`written` of an observer',
+    ]
