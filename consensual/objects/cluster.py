@@ -468,9 +468,11 @@ def _storage(
     peers, and none of them was readdressed to this node, or is the `backup` to restore. Replicas
     are not among the peers, and lose nothing with their file, so they get no such error.
     """
+    from consensual.raft.validation import id_of  # noqa: PLC0415 - see above
     from consensual.storage import SQLiteStorage  # noqa: PLC0415 - not needed without files
     from consensual.storage.directory import adopt_readdressed, file_name  # noqa: PLC0415
     from consensual.storage.sqlite.files import make_directory  # noqa: PLC0415
+    from consensual.storage.sqlite.peer_files import StorageBesidePeers  # noqa: PLC0415
 
     try:
         make_directory(directory)
@@ -479,9 +481,10 @@ def _storage(
             f'data={str(directory)!r} cannot be used as a directory: {error}'
         ) from error
     file = directory / file_name(url)
-    strangers = {each.name for each in directory.glob('*.db')} - {file_name(peer) for peer in peers}
+    names = {each.name for each in directory.glob('*.db')}
     if backup is not None and Path(backup).resolve().parent == directory.resolve():
-        strangers.discard(Path(backup).name)
+        names.discard(Path(backup).name)
+    strangers = names - {file_name(peer) for peer in peers}
     others = [directory / name for name in strangers]
     if others and not file.exists() and not adopt_readdressed(others, url, file) and voter:
         raise StorageMismatch(
@@ -489,4 +492,6 @@ def _storage(
             f'{url}. If the address of this node has changed, use the former one. If the node is '
             'new, use another directory'
         )
-    return SQLiteStorage(file)
+    names.discard(file.name)
+    peer_files = {id_of(it): directory / file_name(it) for it in peers if file_name(it) in names}
+    return StorageBesidePeers(file, peer_files) if peer_files and voter else SQLiteStorage(file)

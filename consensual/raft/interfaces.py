@@ -305,6 +305,23 @@ class WatchedStorage(Protocol):
         """Return why the next write will fail; None if nothing is known. It must be quick."""
 
 
+class SharesDirectory(ABC):
+    """Base class of the storage of a `Cluster`, whose directory may have files of its peers.
+
+    peer_files: these files, by the id of the peer. See `core.bootstrap` for the rule.
+    """
+
+    peer_files: Mapping[str, Path]
+
+    @abstractmethod
+    async def is_stray(self, peer: str) -> bool:
+        """Return whether the file of a peer has data of a cluster, and is not in use.
+
+        Called only after that peer has replied. Before that, a reader could hold a lock on the
+        file just when the peer starts, and make that start fail.
+        """
+
+
 @runtime_checkable
 class StateMachine(Protocol):
     """An object that holds replicated state.

@@ -30,7 +30,7 @@ from consensual.raft.core.backpressure import LARGE_LOG
 from consensual.raft.core.events import ConnectionLost
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.core.replication import cluster_time
-from consensual.raft.core.state import Settings
+from consensual.raft.core.state import PeerFile, Settings
 from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.background.joining import FindPeers, Joining, LoadBackup
 from consensual.raft.driver.lifecycle import Lifecycle, Run
@@ -58,7 +58,15 @@ from consensual.raft.handlers import (
     forbid_in_handler,
     list_methods,
 )
-from consensual.raft.interfaces import Lease, Observer, Processor, Sender, StateMachine, Storage
+from consensual.raft.interfaces import (
+    Lease,
+    Observer,
+    Processor,
+    Sender,
+    SharesDirectory,
+    StateMachine,
+    Storage,
+)
 from consensual.raft.offered_names import suggest
 from consensual.raft.overview import Check, Gauge, Metric, Overview, Problem, Table, is_counter
 from consensual.raft.parameters import CheckedText
@@ -488,6 +496,10 @@ class Node:
         if settings.program is not None:  # only now: the host may have set itself up meanwhile
             environment = self._applier.machine.hooks.environment()
             settings = replace(settings, program=replace(settings.program, environment=environment))
+        directory = self._storage if isinstance(self._storage, SharesDirectory) else None
+        if directory is not None:
+            files = (PeerFile(peer, str(path)) for peer, path in directory.peer_files.items())
+            settings = replace(settings, peer_files=tuple(files))
         runtime = RaftRuntime(
             self._address,
             settings=settings,
@@ -502,7 +514,8 @@ class Node:
             on_change=self._publish_change,
             on_failure=self._lifecycle.fail,
         )
-        return Run(runtime, Joining(runtime, self._find_peers, self._load_backup), self.problems)
+        joining = Joining(runtime, self._find_peers, self._load_backup, directory)
+        return Run(runtime, joining, self.problems)
 
     def _publish_change(self) -> None:
         if self._lifecycle.run is not None:

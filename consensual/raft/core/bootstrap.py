@@ -27,6 +27,10 @@ A replica takes no part in a bootstrap. The others leave it out of their lists o
 and wait if its own list points elsewhere. It finds its cluster like any empty node, also when it
 returns with its data; see `replicas`.
 
+Nodes that restart with each other's addresses all look empty, because files are named after
+addresses. So a node whose directory has the file of a peer takes no part in a bootstrap until the
+driver has found that the peer uses this file, or that it has no data. It can still join a cluster.
+
 A node that lost its data replies with a new incarnation, the random id of its data. A node that
 does not reply may still have its data, so it does not count as lost.
 
@@ -42,7 +46,7 @@ from msgspec.structs import replace
 from consensual.raft.core import departure, joint, learners, solo
 from consensual.raft.core.configuration import Address, Configuration, Member, NodeId
 from consensual.raft.core.effects import INFO
-from consensual.raft.core.events import RequestId, RestoreRequested
+from consensual.raft.core.events import PeerFileChecked, RequestId, RestoreRequested
 from consensual.raft.core.log import Founding, Reconfiguration
 from consensual.raft.core.messages import (
     ChangeMembership,
@@ -142,6 +146,19 @@ def handle_peers_found(state: State, peers: tuple[Address, ...]) -> None:
         state.discovery.replies = {}
 
 
+def handle_peer_file(state: State, event: PeerFileChecked) -> None:
+    """Mark the file of a peer as stray, or forget it. A bootstrap may have waited only for that."""
+    files = []
+    for file in state.settings.peer_files:
+        if file.peer != event.peer:
+            files.append(file)
+        elif event.is_stray:
+            files.append(replace(file, is_stray=True))
+    state.settings = replace(state.settings, peer_files=tuple(files))
+    if is_empty(state) and is_discovering(state) and not _obstacles_of_round(state):
+        bootstrap_cluster(state)
+
+
 def start_discovery_round(state: State) -> None:
     """End a round of Discover requests and start the next one. Called every election timeout."""
     if state.discovery.round:
@@ -213,6 +230,8 @@ def handle_discover(state: State, call: RequestId, request: Discover) -> None:
     is_bootstrapped = state.latest_configuration.index > 0 and not is_forming
     if state.settings.is_replica:
         peers = _others(state)  # without itself, so that no earlier release takes it for a founder
+    elif state.settings.peer_files:
+        peers = []  # no release bootstraps a cluster with a node that has another list
     else:
         peers = _listed(state) if is_empty(state) else []
     leader = state.leader if state.is_open and state.leader != state.id else None
@@ -477,9 +496,12 @@ def _obstacles_of_round(state: State) -> list[str]:
             f'the nodes in its list are members of different clusters ({owners}): list only nodes '
             'of one cluster'
         ]
+    strays = _obstacles_of_files(state)
     if clusters:
         rejection = state.discovery.refusal or state.discovery.delay
-        return [rejection or f'the cluster {clusters[0]} has not attached {state.id} yet']
+        return [rejection or f'the cluster {clusters[0]} has not attached {state.id} yet', *strays]
+    if strays:
+        return strays
     if joins_as_replica(state):
         silent = [node_id for node_id in _others(state) if node_id not in state.discovery.replies]
         return [_obstacle_of_list(state), *(_obstacle(state, node_id) for node_id in silent)]
@@ -489,11 +511,23 @@ def _obstacles_of_round(state: State) -> list[str]:
     texts = [text for node_id in _others(state) if (text := _obstacle(state, node_id))]
     if texts:
         return texts
+    if state.settings.peer_files:
+        return [f'{state.id} has not checked {it.path} yet' for it in state.settings.peer_files]
     if first_id == state.id:
         if _versions(state) and _first_version(state) is None:
             return ['the nodes run different programs, none of which has all that the others need']
         return []
     return [f'{first_id} has not founded the cluster yet']
+
+
+def _obstacles_of_files(state: State) -> list[str]:
+    return [
+        f'{file.path} has the data of {file.peer}, which runs without that file: if this node was '
+        f'{file.peer}, restart the nodes with their former addresses. Only if that data is not '
+        'needed, move the file out of the directory'
+        for file in state.settings.peer_files
+        if file.is_stray
+    ]
 
 
 def _obstacle_of_list(state: State) -> str:
@@ -534,8 +568,13 @@ def _obstacle(state: State, node_id: NodeId) -> str:
         return text
     if reply.is_replica:
         return _obstacle_of_replica(state, node_id, reply)
+    if not reply.peers:
+        return (
+            f'{node_id} takes no part in a bootstrap: it has no list of peers, or its directory '
+            'has the file of another node'
+        )
     if reply.peers != _listed(state):
-        return f'{node_id} has another list of peers: {", ".join(reply.peers) or "none"}'
+        return f'{node_id} has another list of peers: {", ".join(reply.peers)}'
     without_backup = node_id if state.settings.has_backup else state.id
     if reply.has_backup != state.settings.has_backup and without_backup == _listed(state)[0]:
         return f'only one of {state.id} and {node_id} has a backup to restore: give it to all nodes'

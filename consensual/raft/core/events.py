@@ -96,6 +96,13 @@ class PeersFound(Struct, frozen=True, tag=True):
     peers: tuple[Address, ...]
 
 
+class PeerFileChecked(Struct, frozen=True, tag=True):
+    """The driver has looked at the file of a running peer; see `state.PeerFile`."""
+
+    peer: NodeId
+    is_stray: bool
+
+
 class SoloRequested(Struct, frozen=True, tag=True):
     """The user makes this node the only member of a new cluster."""
 
@@ -171,6 +178,7 @@ Event = (
     | SnapshotUnreadable
     | CompactionChanged
     | PeersFound
+    | PeerFileChecked
     | SoloRequested
     | RestoreRequested
     | LeaveRequested

@@ -36,6 +36,7 @@ from consensual.raft.core.events import (
     DeadlineReached,
     Event,
     LeaveRequested,
+    PeerFileChecked,
     PeersFound,
     ProgramsReported,
     ReplyReceived,
@@ -150,6 +151,8 @@ class Raft:
                 state.can_compact = event.can_compact
             case PeersFound(peers=peers):
                 bootstrap.handle_peers_found(state, peers)
+            case PeerFileChecked():
+                bootstrap.handle_peer_file(state, event)
             case SoloRequested():
                 solo.go_solo(state)
             case RestoreRequested(is_bootstrap=True):

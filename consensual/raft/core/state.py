@@ -44,6 +44,17 @@ REPLICA_CHANGE = 'replicas'
 """The name of every change that only adds or removes replicas; see `replicas`."""
 
 
+class PeerFile(Struct, frozen=True):
+    """A file in this node's directory that is named after a peer; see `bootstrap`.
+
+    is_stray: it has data of a cluster, and the peer runs without it. False until it is checked.
+    """
+
+    peer: NodeId
+    path: str
+    is_stray: bool = False
+
+
 class Settings(Struct, frozen=True):
     """Timeouts in seconds and limits in bytes, messages or entries.
 
@@ -80,6 +91,7 @@ class Settings(Struct, frozen=True):
     replica_timeout: time without a reply after which the leader removes a replica.
     has_files: False if this node was given no storage, so that its data end with its process.
     retired: the feature flags of `program` for which this node has only the new behaviour.
+    peer_files: the files of peers in this node's directory that keep it from a bootstrap.
     """
 
     heartbeat: float
@@ -111,6 +123,7 @@ class Settings(Struct, frozen=True):
     replica_timeout: float = 60.0
     has_files: bool = True
     retired: tuple[str, ...] = ()
+    peer_files: tuple[PeerFile, ...] = ()
 
 
 class Discovery(Struct):

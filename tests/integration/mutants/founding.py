@@ -189,4 +189,14 @@ FOUNDED = (
             'test_silent_voter_is_removed_only_if_the_expected_number_remains',
         ),
     ),
+    Mutant(
+        'hides_a_stray_file_from_the_founder',
+        Edit('core/bootstrap.py', '    elif state.settings.peer_files:', '    elif False:'),
+        "no cluster forms beside a peer's data (docs/design.md §4)",
+        0,
+        killed_by=(
+            'tests/unit/objects/test_peer_files.py',
+            'test_nodes_with_each_others_addresses_wait_and_say_why',
+        ),
+    ),
 )

@@ -1,4 +1,4 @@
-"""Does the I/O by which an empty node gets into a cluster: finds peers, and loads a backup.
+"""Does the I/O by which an empty node gets into a cluster: for peers, their files, and a backup.
 
 `core.bootstrap` decides what follows from the peers, and whether this node restores the backup.
 """
@@ -10,7 +10,7 @@ from contextlib import suppress
 from consensual._host.logs import describe_error
 from consensual.raft.core.configuration import Address
 from consensual.raft.core.effects import Stored
-from consensual.raft.core.events import PeersFound, RestoreRequested
+from consensual.raft.core.events import PeerFileChecked, PeersFound, RestoreRequested
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import (
@@ -20,6 +20,7 @@ from consensual.raft.errors import (
     SnapshotUnsupported,
     StorageFailed,
 )
+from consensual.raft.interfaces import SharesDirectory
 from consensual.raft.validation import AnyURL, address_of
 
 FindPeers = Callable[[], Awaitable[Collection[AnyURL]]]
@@ -36,19 +37,28 @@ LOOKUP_TIMEOUT = 30.0
 
 
 class Joining(Component):
-    """Calls `find_peers` regularly, and `load_backup` when the core requests it."""
+    """Calls `find_peers` regularly, and `load_backup` when the core requests it; checks files."""
 
     def __init__(
-        self, runtime: RaftRuntime, find_peers: FindPeers | None, load_backup: LoadBackup | None
+        self,
+        runtime: RaftRuntime,
+        find_peers: FindPeers | None,
+        load_backup: LoadBackup | None,
+        directory: SharesDirectory | None,
     ) -> None:
         self._runtime = runtime
         # Each is None while its task runs.
         self._find_peers = find_peers
         self._load_backup = load_backup
+        self._directory = directory
         self._tasks: list[Task[None]] = []
+        self._is_needed = any(each is not None for each in (find_peers, load_backup, directory))
+        self._checked: dict[str, int] = {}  # the last round in which each peer's file was checked
 
     def before_step(self) -> None:
         """Start what is due."""
+        if not self._is_needed:
+            return
         runtime = self._runtime
         if self._find_peers is not None:
             find, self._find_peers = self._find_peers, None
@@ -56,6 +66,28 @@ class Joining(Component):
         if self._load_backup is not None and runtime.state.discovery.may_restore:
             load, self._load_backup = self._load_backup, None
             self._tasks.append(runtime.loop.create_task(self._restore(load)))
+        is_empty = not runtime.state.cluster_id
+        if is_empty and self._directory is not None and runtime.state.settings.peer_files:
+            directory, self._directory = self._directory, None
+            self._tasks = [task for task in self._tasks if not task.done()]
+            self._tasks.append(runtime.loop.create_task(self._check_files(directory)))
+
+    async def _check_files(self, directory: SharesDirectory) -> None:
+        """Check the file of each peer that has replied, once a round: an operator may move it."""
+        runtime = self._runtime
+        await sleep(0)  # an eager task would run before the core has the replies of this turn
+        while (peer := self._find_unchecked()) is not None:
+            self._checked[peer] = runtime.state.discovery.round
+            runtime.add_event(PeerFileChecked(peer, await directory.is_stray(peer)))
+        self._directory = directory
+
+    def _find_unchecked(self) -> str | None:
+        state = self._runtime.state
+        for file in state.settings.peer_files:
+            is_running = file.peer in state.discovery.replies
+            if is_running and self._checked.get(file.peer) != state.discovery.round:
+                return file.peer
+        return None
 
     async def _find_regularly(self, find: FindPeers) -> None:
         runtime = self._runtime
