@@ -1,6 +1,6 @@
 """`BlockingCluster`: a `Cluster` for applications without an event loop."""
 
-from collections.abc import Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
@@ -13,7 +13,7 @@ from consensual.raft.errors import InvalidParameters, NodeStopped
 
 if TYPE_CHECKING:
     from consensual._net.limits import Tokens
-    from consensual.raft import Node, Problem, Verification
+    from consensual.raft import Node, Problem, Receiver, Sender, Verification
     from consensual.tls import TLS
 
 if TYPE_CHECKING:  # without a `state`, there is nothing to infer it from
@@ -33,8 +33,9 @@ class BlockingCluster(BlockingHandle, Generic[S]):
             print(counter.add(2))  # 2
 
     url, peers, state, data, token, tls, timeout, heartbeat, verify_every, changes, hold, may_fork,
-    client_token, operator_token, bind, peers_dns, expect, remove_after, restore, voter:
-        see `Cluster`, also for the errors raised.
+    client_token, operator_token, bind, peers_dns, expect, remove_after, restore, voter, sender,
+    receiver:
+        see `Cluster`, also for the errors raised. A transport runs in the thread of the node.
 
     Use it as `with BlockingCluster(…) as cluster:`. This waits until the cluster is ready. A
     framework with hooks for the start and the end of a process can call `start` and `stop` instead.
@@ -69,6 +70,8 @@ class BlockingCluster(BlockingHandle, Generic[S]):
         restore: str | Path | None = None,
         quota: float | None = None,
         voter: bool = True,
+        sender: 'Sender | None' = None,
+        receiver: 'Callable[[Node], Receiver] | None' = None,
     ) -> None:
         self.state: S = state
         """The replicated object. Pass its calls to `run`, or use `object` instead."""
@@ -95,6 +98,8 @@ class BlockingCluster(BlockingHandle, Generic[S]):
             restore=restore,
             quota=quota,
             voter=voter,
+            sender=sender,
+            receiver=receiver,
         )
         self._thread = LoopThread(
             owner='cluster',
@@ -104,7 +109,8 @@ class BlockingCluster(BlockingHandle, Generic[S]):
             fork_advice='the node runs there. Here, use a BlockingClient of consensual.http',
         )
         super().__init__(self._cluster, self._thread)
-        if self.node.url.scheme == 'memory' and len(peers) > 1:  # `peers` includes this node
+        is_in_memory = sender is None and self.node.url.scheme == 'memory'
+        if is_in_memory and len(peers) > 1:  # `peers` includes this node
             raise InvalidParameters(
                 'nodes with memory:// addresses reach each other on one event loop only, and each '
                 'BlockingCluster has its own: use addresses such as http://127.0.0.1:17401'

@@ -23,7 +23,13 @@ from consensual._host.owning_loop import OwningLoop, wrong_loop_error
 from consensual._host.scheduling import Timer
 from consensual._host.signals import must_uvicorn_exit
 from consensual._host.threads import own_threads
-from consensual.raft.errors import InvalidAddress, InvalidParameters, StorageFailed, StorageMismatch
+from consensual.raft.errors import (
+    InvalidAddress,
+    InvalidParameters,
+    NotMember,
+    StorageFailed,
+    StorageMismatch,
+)
 
 if TYPE_CHECKING:
     from consensual._net.limits import Tokens
@@ -49,6 +55,12 @@ STOP_GRACE = 5.0
 
 NO_STATE: Any = None
 """The default of `state`, with a type that fits to each `Cluster[S]`."""
+
+_WAY_BACK = (
+    'To add this Cluster again, keep it running: call start() without ready() or a `with` block. '
+    'If the other members have the data, erase this copy with node.operations.reset(). Then call '
+    'node.attach_nodes() on a member'
+)
 
 logger = logging.getLogger('consensual')
 
@@ -140,6 +152,11 @@ class Cluster(NodeHandle[S]):
         compared in this way.
     quota: bytes that all queues may hold together, or `math.inf`; the same on all nodes. Default:
         about a third of the smallest voter's memory, or a fifth with `data=None`; none on Windows.
+    sender, receiver: your own transport; pass both or neither. `sender` is as in `Node.from_url`:
+        close it after `stop`. `receiver` is called with the node and returns its receiver, which
+        the cluster starts and stops. Then URLs can have any scheme, and the tokens, `tls` and
+        `bind` are refused. `Client` and the command line need the built-in HTTP transport: use
+        `state` and `node.operations` instead. See docs/guides/transport.md.
 
     Use it as `async with Cluster(…) as cluster`: this waits until the cluster is ready.
 
@@ -173,6 +190,8 @@ class Cluster(NodeHandle[S]):
         restore: str | Path | None = None,
         quota: float | None = None,
         voter: bool = True,
+        sender: 'raft.Sender | None' = None,
+        receiver: 'Callable[[Node], raft.Receiver] | None' = None,
     ) -> None:
         from consensual.objects.attributes import NoState  # noqa: PLC0415 - see above
         from consensual.objects.backend import NodeBackend  # noqa: PLC0415
@@ -185,8 +204,18 @@ class Cluster(NodeHandle[S]):
         if peers_dns is not None and peers:
             raise InvalidParameters('peers_dns replaces peers: pass only one of them')
         url, addresses = _check_addresses(url, peers if peers_dns is None else [url])
-        if url.scheme == 'memory' and (bind is not None or peers_dns is not None):
-            raise InvalidParameters(f'{url} is not on a network: remove bind and peers_dns')
+        if sender is None and receiver is None:
+            _check_built_in_transport(url, addresses, tls=tls, bind=bind, peers_dns=peers_dns)
+        else:
+            _check_own_transport(
+                sender,
+                receiver,
+                token=token,
+                client_token=client_token,
+                operator_token=operator_token,
+                tls=tls,
+                bind=bind,
+            )
         self._machine = ObjectMachine(NoState() if state is None else state)
         timeout = check_timeout(timeout)
         if verify_every is not None and not (isinstance(verify_every, Real) and verify_every > 0):
@@ -197,10 +226,6 @@ class Cluster(NodeHandle[S]):
         self._owner_lock = Lock()  # held for a moment by a thread that sets `_owning_loop`
         # Held during a start or stop. One lock per event loop: loops cannot share an asyncio lock.
         self._start_locks: WeakKeyDictionary[AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
-        if (tls is not None) is not (url.scheme == 'https'):
-            raise InvalidParameters(
-                f'tls does not match {url}: pass tls=TLS(…) for https addresses, and only for them'
-            )
 
         def make_node(url: URL, sender: 'raft.Sender') -> 'raft.Node':
             return raft.Node.from_url(
@@ -223,7 +248,10 @@ class Cluster(NodeHandle[S]):
             )
 
         self._receiver: raft.Receiver
-        if url.scheme == 'memory':
+        if sender is not None and receiver is not None:
+            node = make_node(url, sender)
+            self._receiver = receiver(node)
+        elif url.scheme == 'memory':
             node = make_node(url, raft.communication.Sender([url], _memory_nodes))
             self._receiver = raft.communication.Receiver(node, _memory_nodes)
         else:
@@ -231,7 +259,7 @@ class Cluster(NodeHandle[S]):
                 from consensual.http.receiver import assemble  # noqa: PLC0415 - needs aiohttp
             except ImportError as error:
                 raise InvalidParameters(
-                    f'http addresses need another package ({error}): pip install aiohttp '
+                    f'http addresses need another package ({error}): pip install "aiohttp<4" '
                     'prometheus-client'
                 ) from error
             _, node, self._receiver = assemble(
@@ -322,8 +350,13 @@ class Cluster(NodeHandle[S]):
         """
         if self._owning_loop is not None and not self._owning_loop.is_current:
             raise wrong_loop_error(self.node.status.id, self._owning_loop)
-        async with _until_exit():
-            await super().ready()
+        try:
+            async with _until_exit():
+                await super().ready()
+        except NotMember as error:
+            if self.node.status.role != 'detached':
+                raise
+            raise NotMember(f'{error}. {_WAY_BACK}') from None
 
     async def stop(self) -> None:
         """Stop the node, and release its address. It remains a member; see `Node.stop`.
@@ -427,16 +460,47 @@ def _check_addresses(url: str | URL, peers: Collection[str | URL]) -> tuple[URL,
     url, *addresses = (URL(each) for each in (url, *peers))
     for address in (url, *addresses):
         address_of(address)  # raises if it is invalid in itself
+    return url, addresses
+
+
+def _check_built_in_transport(
+    url: URL, peers: list[URL], *, tls: 'TLS | None', bind: str | None, peers_dns: str | None
+) -> None:
+    """Raise `InvalidAddress` or `InvalidParameters` unless these fit HTTP, or memory."""
+    for address in (url, *peers):
         if address.scheme not in ('http', 'https', 'memory') or address.scheme != url.scheme:
             raise InvalidAddress(
                 f'invalid address {address}: all must begin with http://, or all with https://, or '
-                'all with memory://'
+                'all with memory://. For another transport, pass sender= and receiver='
             )
         if address.port == 0:
             raise InvalidAddress(
                 f'invalid address {address}: port 0 is a different one at each start. Choose one'
             )
-    return url, addresses
+    if url.scheme == 'memory' and (bind is not None or peers_dns is not None):
+        raise InvalidParameters(f'{url} is not on a network: remove bind and peers_dns')
+    if (tls is not None) is not (url.scheme == 'https'):
+        raise InvalidParameters(
+            f'tls does not match {url}: pass tls=TLS(…) for https addresses, and only for them'
+        )
+
+
+def _check_own_transport(sender: object, receiver: object, **http_options: object) -> None:
+    """Raise `InvalidParameters` for an incomplete transport, or an option that it would ignore."""
+    if sender is None or receiver is None:
+        raise InvalidParameters('a transport has two halves: pass both sender and receiver')
+    if isinstance(sender, type):
+        raise InvalidParameters(f'invalid sender {sender!r}: pass an instance, not its class')
+    if not callable(receiver):
+        raise InvalidParameters(
+            f'invalid receiver {receiver!r}: pass what makes the receiver for a node, such as its '
+            'class'
+        )
+    if ignored := [name for name, value in http_options.items() if value is not None]:
+        raise InvalidParameters(
+            f'your own transport would ignore {", ".join(ignored)}: remove that. The transport '
+            'itself has to listen, authenticate and encrypt'
+        )
 
 
 def _directory(data: str | Path) -> Path:

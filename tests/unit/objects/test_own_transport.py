@@ -1,0 +1,80 @@
+"""A `Cluster` runs on any transport that a `Node` runs on."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from consensual import BlockingCluster, Cluster
+from consensual.collections import Counter
+from consensual.raft.communication import Receiver, Sender
+from consensual.raft.errors import InvalidAddress, InvalidParameters
+from tests.support.marks import in_virtual_time
+
+URL = 'own://a'
+
+
+def transport(network: dict[str, Any]) -> dict[str, Any]:
+    return {'sender': Sender([], network), 'receiver': partial(Receiver, nodes=network)}
+
+
+class TestInVirtualTime:
+    pytestmark = in_virtual_time
+
+    @pytest.mark.parametrize(
+        'urls',
+        [
+            ['own://a/x', 'other://b:0/y'],
+            ['https://127.0.0.1:1', 'https://127.0.0.1:2'],
+            ['memory://a', 'memory://b'],
+        ],
+    )
+    async def test_nodes_share_an_object_and_a_lock(self, urls: list[str]) -> None:
+        network: dict[str, Any] = {}
+        a, b = (
+            Cluster(url, peers=urls, state=Counter(), data=None, **transport(network))
+            for url in urls
+        )
+        async with AsyncExitStack() as stack:
+            await asyncio.gather(*map(stack.enter_async_context, (a, b)))
+            async with a.lock('x'):
+                await a.state.add(2)
+            assert (await b.state.add(1), {*network.values()}) == (3, {a.node, b.node})
+        assert network == {}
+
+
+@pytest.mark.more
+def test_host_and_port_name_the_file_of_a_blocking_cluster(tmp_path: Path) -> None:
+    url = 'own://a:7/run/a.sock'
+    for total in (1, 2):
+        cluster = BlockingCluster(url, peers=[url], state=Counter(), data=tmp_path, **transport({}))
+        with cluster:
+            assert cluster.object().add(1) == total
+    assert [file.name for file in tmp_path.iterdir()] == ['a-7.db']
+
+
+@pytest.mark.parametrize('kind', [Cluster, BlockingCluster])
+@pytest.mark.parametrize(
+    ('name', 'value', 'message'),
+    [
+        ('sender', None, 'both'),
+        ('receiver', None, 'both'),
+        ('sender', Sender, 'not its class'),
+        ('receiver', object(), 'such as its class'),
+        *(
+            (name, 'x', f'ignore {name}:')
+            for name in ('token', 'client_token', 'operator_token', 'tls', 'bind')
+        ),
+    ],
+)
+def test_invalid_option_is_refused(kind: Any, name: str, value: Any, message: str) -> None:
+    with pytest.raises(InvalidParameters, match=message):
+        kind(URL, peers=[URL], data=None, **transport({}) | {name: value})
+
+
+def test_unknown_scheme_points_to_a_transport() -> None:
+    with pytest.raises(InvalidAddress, match='sender= and receiver='):
+        Cluster(URL, peers=[URL], data=None)
