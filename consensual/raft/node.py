@@ -7,10 +7,10 @@ import logging
 from asyncio import AbstractEventLoop, CancelledError
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing
-from functools import partial
+from functools import partial, wraps
 from random import Random
 from types import MappingProxyType
-from typing import Any, Literal, Self
+from typing import Any, Literal, ParamSpec, Self
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -86,6 +86,22 @@ from consensual.raft.validation import (
 
 Consistency = Literal['linearizable', 'local']
 
+_P = ParamSpec('_P')
+
+
+def _pointing_to_from_url(initialise: Callable[_P, None]) -> Callable[_P, None]:
+    """Decorator: for `Node(url)`, name the cure instead of nine missing arguments."""
+
+    @wraps(initialise)
+    def checked(*arguments: _P.args, **keywords: _P.kwargs) -> None:
+        if 'settings' not in keywords:
+            raise TypeError(
+                'Node() takes the internal parts of a node: call Node.from_url(url, sender=…)'
+            )
+        initialise(*arguments, **keywords)
+
+    return checked
+
 
 @with_old_names
 class Node:
@@ -106,6 +122,7 @@ class Node:
     `WaitingInsideProcessor`.
     """
 
+    @_pointing_to_from_url
     def __init__(  # noqa: PLR0913 - see from_url
         self,
         url: URL,
@@ -772,6 +789,9 @@ class Node:
         A voter that leaves keeps its log and state. If it is the last member, the cluster ceases to
         exist. On a node that is already detached, this erases log, term, vote, snapshot, sessions
         and state machine. Then the node can be attached to any cluster.
+
+        It then applies that cluster's commands from the beginning. So first clear whatever plain
+        `processors` have changed: only a `state_machine` has a `reset` that the node can call.
         """
         return await as_text(self._operations.detach())
 

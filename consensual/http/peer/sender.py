@@ -86,7 +86,13 @@ class Sender(_Sender):
         token: Tokens = None,
         random: Random | None = None,
     ) -> None:
-        self._url = URL(url)
+        try:
+            self._url = URL(url)
+        except TypeError:
+            raise TypeError(
+                f'invalid url of the type {type(url).__name__}: pass only the URL of the node that '
+                'sends. The node tells its sender the peers'
+            ) from None
         self._ssl = Reloading(ssl, ssl.client_context) if isinstance(ssl, TLS) else ssl
         self._handshake = HandshakeClient(self._url, token)
         self._random = Random() if random is None else random  # noqa: S311 - no secret

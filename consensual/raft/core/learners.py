@@ -194,17 +194,23 @@ def _reject_data(
         leader.attachment = None
         return
     owner = 'this cluster' if is_ours else 'another cluster'
-    text = (
-        f'{address.id} has data of {owner}: reset it first, if its data are not needed '
-        f'(consensual detach --reset --node {address.url} erases them)'
-    )
+    text = f'{address.id} has data of {owner}: {reset_advice(address.url)}'
     if is_ours:
         text += (
-            '. A node that was dropped before it became a voter erases its data automatically, '
-            f'about {state.settings.attach_timeout:g} s after its start: wait, then attach it '
-            'again'
+            '. Only a node that was dropped before it became a voter erases its data by itself, '
+            f'about {state.settings.attach_timeout:g} s after its start'
         )
     fail_attachment(state, leader, NodeNotEmpty, text)
+
+
+def reset_advice(url: str) -> str:
+    """Return how to erase the node at that URL. The command line reaches it only over HTTP."""
+    text = (
+        'reset it first, if its data are not needed. To erase them, call operations.reset() on it'
+    )
+    if url.startswith(('http://', 'https://')):
+        text += f' (with the built-in transport, also: consensual detach --reset --node {url})'
+    return text
 
 
 def _reject_version(

@@ -102,10 +102,7 @@ def handle_inquire_reply(
         return None  # the next heartbeat repeats the request
     is_returning = reply.awaits_readmission and reply.cluster_id == state.cluster_id
     if not reply.is_empty and not is_returning:
-        text = (
-            f'{node_id} has data: reset it first, if they are not needed (consensual detach '
-            f'--reset --node {url} erases them)'
-        )
+        text = f'{node_id} has data: {learners.reset_advice(url)}'
         return _fail(leader, attachment, NodeNotEmpty, text)
     missing = find_incompatible(reply.program, state.latest_configuration.change.program)
     if missing and not attachment.is_automatic:

@@ -149,8 +149,8 @@ class Operations:
             raise NotMember(
                 f'{state.id} cannot leave: its data is out of date, and it waits for its cluster '
                 'to add it again. To stop that, call detach_nodes() with its URL on a member. If '
-                'that cluster was replaced by solo(), erase this data: consensual detach --reset '
-                f'--node {self._url}'
+                'that cluster was replaced by solo(), erase this data with operations.reset(), or '
+                f'over HTTP: consensual detach --reset --node {self._url}'
             )
         if not state.is_attached:
             raise UnknownMember(
@@ -169,6 +169,8 @@ class Operations:
 
     async def reset(self) -> None:
         """Erase all data of a detached node, so that it can be attached to any cluster.
+
+        Clear whatever plain `processors` have changed yourself; see `Node.detach`.
 
         Raises `AlreadyMember` if the node is a member of a cluster; nothing is erased then. Raises
         `OutcomeUnknown` if the reset has started but was not seen completed.

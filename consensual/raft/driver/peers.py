@@ -33,6 +33,7 @@ from consensual.raft.core.messages import (
     Discover,
     InstallSnapshot,
     Propose,
+    ReadIndex,
     Reply,
     Request,
     RequestPreVote,
@@ -250,6 +251,8 @@ class PeerClient:
             self._late_replies.watch(call.request.route.receiver, call, cancel)
         else:
             cancel()
+        if isinstance(call.request, (Propose, ReadIndex)):  # for the error that its caller gets
+            self.failures[call.request.route.receiver] = 'no reply in time'
         self._complete(call, None)
 
     def _lateness_of(self, request: Request) -> float:

@@ -405,6 +405,16 @@ class RaftRuntime:
             return None
         return state.me if leader == state.id else state.configuration.find(leader)
 
+    def explain_unreachable_leader(self) -> str:
+        """Return why the last message to the leader has failed, with advice; '' if it has not."""
+        leader = self.state.leader
+        if leader is None or leader not in self._peers.failures:
+            return ''
+        return (
+            f'the last message to the leader {leader} failed ({self._peers.failures[leader]}): '
+            'check that its receiver runs, and that this node can reach it'
+        )
+
     async def until_durable(self) -> None:
         """Wait until the current log, term and vote are durable, or raise if the node stops."""
         self.raise_if_stopped()

@@ -1,0 +1,91 @@
+"""The error for a beginner's mistake names a cure, and that cure works without HTTP."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any
+
+import pytest
+from yarl import URL
+
+from consensual import Cluster, http
+from consensual.collections import Counter
+from consensual.raft import Node
+from consensual.raft.communication import Receiver, Sender
+from consensual.raft.errors import LeadershipLost, NotMember
+from tests.support.marks import in_virtual_time
+from tests.support.waiting import until
+from tests.unit.objects.clusters import PEERS, three_nodes
+
+pytestmark = in_virtual_time
+
+
+class Silent:
+    """Stands for a missing receiver of a transport that cannot notice that, such as a broker."""
+
+    async def receive(self, **_: object) -> None:
+        await asyncio.Event().wait()
+
+
+@asynccontextmanager
+async def two_nodes(network: dict[str, Any]) -> AsyncIterator[list[Node]]:
+    """Yield a leader and its follower. Only the follower has a receiver."""
+    async with AsyncExitStack() as stack:
+        a, b = [
+            await stack.enter_async_context(
+                Node.from_url(url, sender=Sender([], network), processors={'count': len})
+            )
+            for url in PEERS[:2]
+        ]
+        Receiver(b, network).start()
+        await a.operations.solo()
+        await a.operations.attach_nodes([b.url])
+        yield [a, b]
+
+
+async def test_node_without_its_parts_points_to_from_url() -> None:
+    with pytest.raises(TypeError, match=r'Node\.from_url\('):
+        Node(URL(PEERS[0]))  # type: ignore[call-arg]
+
+
+async def test_http_sender_with_a_list_asks_for_the_own_url() -> None:
+    with pytest.raises(TypeError, match='URL of the node that sends'):
+        http.Sender([URL('http://127.0.0.1:1')])  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize('voter', [True, False])
+async def test_detached_node_is_attached_again_after_a_reset(voter: bool) -> None:
+    async with two_nodes({}) as (a, b):
+        await a.operations.detach_nodes([b.url])
+        await until(lambda: b.status.role == 'detached')
+        assert 'operations.reset()' in str(await a.attach_nodes([b.url], voter=voter))
+        await b.operations.reset()
+        assert await a.attach_nodes([b.url], voter=voter) is None
+
+
+@pytest.mark.parametrize('is_silent', [False, True])
+async def test_read_names_the_missing_receiver_of_the_leader(is_silent: bool) -> None:
+    network: dict[str, Any] = {'a': Silent()} if is_silent else {}
+    async with two_nodes(network) as (a, b):
+        with pytest.raises(LeadershipLost, match=r'leader a failed.*its receiver'):
+            await b.ensure_linearizable(timeout=2)
+        network['a'] = a
+        await b.ensure_linearizable()
+
+
+@pytest.mark.parametrize('is_erased', [False, True])
+async def test_detached_cluster_names_the_way_back(is_erased: bool) -> None:
+    async with three_nodes(Counter) as (a, _, c), AsyncExitStack() as stack:
+        await a.state.add(5)
+        await a.node.operations.detach_nodes([c.node.url])
+        await until(lambda: c.node.status.role == 'detached')
+        await c.stop()
+        back = Cluster(PEERS[2], peers=PEERS, state=Counter(), data=None) if is_erased else c
+        with pytest.raises(NotMember, match=r'start\(\).*reset\(\).*attach_nodes\(\)'):
+            await stack.enter_async_context(back)
+        await back.start()
+        stack.push_async_callback(back.stop)
+        await back.node.operations.reset()
+        await a.node.operations.attach_nodes([back.node.url])
+        await back.ready()
+        assert await back.state.add(1) == 6
