@@ -180,8 +180,11 @@ def preallocate_wal(path: Path) -> None:
     size = log.stat().st_size
     try:
         with log.open('ab') as file:
-            file.write(bytes(max(0, PREALLOCATED_WAL_SIZE - size)))
-            file.flush()
+            # Page by page: Linux caches one large write in large folios, and then counts a whole
+            # folio as written for each small change.
+            for start in range(size, PREALLOCATED_WAL_SIZE, PAGE_SIZE):
+                file.write(bytes(min(PAGE_SIZE, PREALLOCATED_WAL_SIZE - start)))
+                file.flush()
             sync(file.fileno())
     except OSError:
         os.truncate(log, size)

@@ -160,3 +160,19 @@ def test_erased_end_of_a_torn_write_is_synced(tmp_path: Path, synced: Synced) ->
     wal_of(killed).write_bytes(content)
     load(killed)
     assert written_in(synced[wal_of(killed)]) == end - FRAME
+
+
+@pytest.mark.skipif(not Path('/proc/thread-self/io').exists(), reason='needs the counters of Linux')
+def test_small_write_counts_as_a_few_pages(tmp_path: Path) -> None:
+    def count_bytes() -> int:
+        words = Path('/proc/thread-self/io').read_text('ascii').split()
+        return int(words[words.index('write_bytes:') + 1])
+
+    with closing(Database(tmp_path / 'node.db')) as database:
+        database.load()
+        database.write(append(1))
+        database.checkpoint_if_due()
+        before = count_bytes()
+        for number in range(2, 102):
+            database.write(append(number))
+        assert (count_bytes() - before) / 100 < 8 * os.sysconf('SC_PAGE_SIZE')
