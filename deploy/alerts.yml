@@ -73,8 +73,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The key-value store or the queues refuse writes: the quota is used up, or an alarm is active. "consensual status" shows what to do.'
+      # Every kind but those with an alert above, so also the kinds of your application.
       - alert: ConsensualProblem
-        expr: consensual_problems{job="consensual", kind=~"majority|voters|peers|storage|disk|memory|quota|overload|log|watches|refusals|check"} > 0
+        expr: consensual_problems{job="consensual", kind!~"failed|certificate|quota_exceeded|alarm"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -84,14 +85,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps {{ $value }} entries: are snapshots taken?"
-      # Every node reports the same queues. `min` leaves out a node that is cut off, whose jobs only seem to get older.
+      # Every node reports the same queues.
       - alert: ConsensualJobsFailed
         expr: max by (part) (consensual_part_queue_jobs{job="consensual", state="failed"}) > 0
         labels: {severity: warning}
         annotations:
           summary: 'The queue "{{ $labels.part }}" has {{ $value }} failed jobs. The dashboard shows their errors. Retry or drop them.'
+      # `min` leaves out a node that lags, whose jobs only seem to get older. `unless` leaves out one that has not joined, whose queues are empty.
       - alert: ConsensualJobsWait
-        expr: min by (part) (consensual_part_queue_oldest_ready_seconds{job="consensual"}) > 300
+        expr: min by (part) (consensual_part_queue_oldest_ready_seconds{job="consensual"} unless on (job, instance) (consensual_has_leader == 0 or consensual_voters == 0)) > 300
         for: 1m
         labels: {severity: warning}
         annotations:
