@@ -12,6 +12,8 @@ from yarl import URL
 from consensual.cli.cluster_status import Status
 from consensual.cli.rest_client import DONE, RequestError, RestClient, add_options
 from consensual.cli.terminal import printable
+from consensual.machines import KeyValueStore
+from consensual.raft.handlers import list_methods
 from consensual.raft.offered_names import is_internal
 from consensual.raft.overview import Overview
 
@@ -71,7 +73,15 @@ async def fetch_application(client: RestClient, cluster: Status, timeout: float)
         return None
     watches = sum(each.watches for each in found)
     waiters = sum(each.waiters for each in found)
-    return replace(found[0], methods=[], watches=watches, waiters=waiters)
+    return replace(found[0], watches=watches, waiters=waiters)
+
+
+def is_key_value_store(overview: Overview | None) -> bool:
+    """Return whether the commands are those of the built-in store, without any of a user."""
+    if overview is None:
+        return False
+    commands = [each for each in overview.methods if each.kind != 'query']
+    return commands == list_methods(KeyValueStore().processors, ())
 
 
 def application_lines(overview: Overview | None) -> list[str]:

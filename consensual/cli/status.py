@@ -11,6 +11,7 @@ import sys
 from typing import Any
 
 from msgspec import to_builtins
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual._net.limits import ATTACH_LIMIT
@@ -25,7 +26,7 @@ from consensual.cli.cluster_status import (
     wait_for_cluster,
     why_not_healthy,
 )
-from consensual.cli.describe import application_lines, fetch_application
+from consensual.cli.describe import application_lines, fetch_application, is_key_value_store
 from consensual.cli.rest_client import (
     DONE,
     FAILED,
@@ -119,9 +120,12 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
                 result = FAILED if options.check and cluster['problems'] else DONE
             application = await fetch_application(client, cluster, options.timeout)
             if options.json:
-                text = json.dumps({**cluster, 'application': to_builtins(application)})
+                shown = None if application is None else replace(application, methods=[])
+                text = json.dumps({**cluster, 'application': to_builtins(shown)})
             else:
-                text = '\n'.join([table(cluster), *application_lines(application)])
+                # A replay matters only to those who edit the code of commands.
+                members = table(cluster, shows_replay=not is_key_value_store(application))
+                text = '\n'.join([members, *application_lines(application)])
         except RequestError as error:
             if not options.watch:
                 raise
@@ -134,9 +138,9 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
         await asyncio.sleep(INTERVAL)
 
 
-def table(cluster: Status) -> str:
+def table(cluster: Status, *, shows_replay: bool) -> str:
     """Return the status of the cluster as a table: a summary, a head, members, and problems."""
-    rows = [HEAD, *(_row(status, cluster) for status in cluster['members'])]
+    rows = [HEAD, *(_row(status, cluster, shows_replay) for status in cluster['members'])]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [_summary(cluster)]
     for row in rows:
@@ -173,12 +177,14 @@ def _protocol_note(cluster: Status) -> str:
     return f', protocol version {active} is still active' if active < RELEASE else ''
 
 
-def _row(status: Status, cluster: Status) -> tuple[str, ...]:
+def _row(status: Status, cluster: Status, shows_replay: bool) -> tuple[str, ...]:
     if 'error' in status:
         kind = 'replica, ' if is_replica(status, cluster) else ''
         return (_name(status['url']), '?', *[''] * 6, kind + printable(status['error']))
     indexes = (str(count_of(status, position)) for position in NUMBER_COLUMNS[1:])
-    notes = [_note(status, cluster), describe_obstacles(status), _describe_replay(status)]
+    notes = [_note(status, cluster), describe_obstacles(status)]
+    if shows_replay:
+        notes.append(_describe_replay(status))
     if failure := status.get('snapshot_failure'):  # older versions do not have it
         notes.append(f'snapshot failed: {failure}')
     if len({each.get('version') for each in cluster['members'] if 'error' not in each}) > 1:

@@ -22,11 +22,12 @@ Output = pytest.CaptureFixture[str]
 
 @asynccontextmanager
 async def nodes_served(
-    size: int, *, access: Any = None, **options: Any
+    size: int, *, access: Any = None, machine: Any = KeyValueStore, **options: Any
 ) -> AsyncIterator[list[Node]]:
     """Yield nodes that are in no cluster yet. Each serves clients and the REST API at its own URL.
 
     access: which requests are allowed; by default all of them.
+    machine: the class of the state machine.
     options: keyword arguments of `Node.from_url`.
     """
     nodes_by_id: dict[str, Node] = {}  # here the nodes find each other
@@ -37,7 +38,7 @@ async def nodes_served(
             server_socket = socket.create_server(('127.0.0.1', 0))
             url = URL.build(scheme='http', host='127.0.0.1', port=server_socket.getsockname()[1])
             sender = communication.Sender([url], nodes_by_id)
-            node = Node.from_url(url, sender=sender, state_machine=KeyValueStore(), **options)
+            node = Node.from_url(url, sender=sender, state_machine=machine(), **options)
             communication.Receiver(node, nodes_by_id).start()
             app = web.Application()
             ClientServer(node, access or Open()).install(app)

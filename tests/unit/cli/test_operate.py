@@ -98,8 +98,21 @@ async def test_status_skips_unreachable_nodes(capsys: Output) -> None:
     assert f'{dead} cannot be reached' in capsys.readouterr().err
 
 
+async def test_healthy_store_has_no_note(capsys: Output) -> None:
+    async with cluster_served(1) as (node,):
+        await node.execute('put', {'key': 'a', 'value': 1})
+        assert await consensual('status', '--node', node.url) == 0
+    _, _, row = capsys.readouterr().out.splitlines()
+    assert len(row.split()) == 8
+
+
 async def test_snapshot_on_all_members_ends_the_replay_that_status_shows(capsys: Output) -> None:
-    async with cluster_served(3) as nodes:
+    class Extended(KeyValueStore):
+        def __init__(self) -> None:
+            super().__init__()
+            self.processors = {**self.processors, 'own': str}
+
+    async with cluster_served(3, machine=Extended) as nodes:
         at_follower = '--node', nodes[1].url
         await nodes[0].execute('put', {'key': 'a', 'value': 1})
         assert await consensual('status', *at_follower) == 0
