@@ -5,6 +5,9 @@ A cluster sends a backup for that, so a node needs no further route, and no furt
 
 import argparse
 import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -37,8 +40,8 @@ def add_to(commands: Any) -> None:
         'attribute',
         metavar='ATTRIBUTE',
         nargs='?',
-        help='print only this attribute. Dots lead into it, as in parcels.failed. The error '
-        'for an unknown name lists the known ones',
+        help='print only this attribute. Dots lead into it, as in parcels.failed or rows.0. '
+        'The error for an unknown name lists the known ones',
     )
     choice.add_argument('--timers', action='store_true', help='print the waiting timers instead')
     parser.add_argument(
@@ -70,7 +73,7 @@ def _print_file(options: argparse.Namespace) -> int:
 
     path: Path = options.backup
     try:
-        _print(read_backup(path), options)
+        _print(read_backup(path, streamed=True), options)
     except (RequestError, StorageError, PermissionError) as error:
         print(f'consensual: {printable(str(error))}', file=sys.stderr)
         return FAILED if isinstance(error, RequestError | StorageCorrupted) else MISUSED
@@ -88,22 +91,56 @@ def _print(backup: Stored, options: argparse.Namespace) -> None:
     elif stored_form.is_object(contents):
         value = stored_form.read_attributes(contents)
     if options.attribute is not None:
-        value = _select(value, options.attribute)
+        value = _select(value, options.attribute.split('.'))
     encoding = sys.stdout.encoding or 'utf-8'
-    for line in json.format(json.encode(value)).splitlines():
-        print(printable_json(line.decode(), encoding))
+    for line in _lines_of(value):
+        print(printable_json(line, encoding))
 
 
-def _select(value: object, path: str, place: str = 'state') -> object:
-    """Return what a path with dots leads to. Its last key may have dots itself."""
-    fields = value if isinstance(value, dict) else {}
-    if path in fields:
-        return fields[path]
-    name, _, rest = path.partition('.')
-    if name in fields:
-        return _select(fields[name], rest, f'{place}.{name}')
-    names = [f'{each:.60}' for each in fields]
-    if len(names) > MAX_NAMES:
-        names[MAX_NAMES:] = ['…']
-    advice = f'choose one of {", ".join(names)}' if names else 'print it whole'
-    raise RequestError(f'{place} has no {name!r}: {advice}', FAILED)
+def _lines_of(value: object, indent: str = '', label: str = '', comma: str = '') -> Iterator[str]:
+    """Yield indented JSON line by line: the whole text would be further copies of the state."""
+    if not isinstance(value, dict | list) or not value:
+        yield f'{indent}{label}{json.encode(value).decode()}{comma}'
+        return
+    if isinstance(value, dict):
+        opening, closing = '{', '}'
+        items = ((f'{json.encode(key).decode()}: ', item) for key, item in value.items())
+    else:
+        opening, closing = '[', ']'
+        items = (('', item) for item in value)
+    yield f'{indent}{label}{opening}'
+    for count, (name, item) in enumerate(items, start=1):
+        yield from _lines_of(item, indent + '  ', name, ',' if count < len(value) else '')
+    yield f'{indent}{closing}{comma}'
+
+
+def _select(value: object, path: list[str], place: str = 'state') -> object:
+    """Return what the words of a path lead to: list indexes, and keys, which may have dots."""
+    if not path:
+        return value
+    if isinstance(value, list):
+        with suppress(ValueError, IndexError):
+            return _select(value[int(path[0])], path[1:], f'{place}.{path[0]}')
+    error = RequestError(f'{place} has no {path[0]!r}: {_offer_choice(value)}', FAILED)
+    if not isinstance(value, dict):
+        raise error
+    # The whole path comes first. Then 'ann' is tried before 'ann.lee'.
+    for length in len(path), *range(1, len(path)):
+        key = '.'.join(path[:length])
+        if key in value:
+            try:
+                return _select(value[key], path[length:], f'{place}.{key}')
+            except RequestError as deeper:
+                error = deeper
+    raise error
+
+
+def _offer_choice(value: object) -> str:
+    if not isinstance(value, dict | list) or not value:
+        return 'print it whole'
+    if isinstance(value, list):
+        return f'choose an index from 0 to {len(value) - 1}'
+    names = [f'{each:.60}' for each in islice(value, MAX_NAMES)]
+    if len(value) > MAX_NAMES:
+        names.append('…')
+    return f'choose one of {", ".join(names)}'

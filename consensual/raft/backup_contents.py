@@ -1,7 +1,6 @@
 """Decodes the data of a backup, and replaces them. No node takes part."""
 
 from collections.abc import Collection
-from io import BytesIO
 from itertools import chain
 from zlib import crc32
 
@@ -16,6 +15,7 @@ from consensual.raft.driver.apply import snapshot_codec
 from consensual.raft.errors import InvalidParameters, StorageCorrupted
 from consensual.raft.handlers import Outcome, describe
 from consensual.raft.interfaces import StateMachine
+from consensual.raft.spool import DataReader
 
 
 class BackupContents:
@@ -31,11 +31,13 @@ class BackupContents:
             raise InvalidParameters('this is not a backup: it has no snapshot')
         self._backup = backup
         self._snapshot = backup.snapshot
-        data = b''.join(chunks_of(self._snapshot.data))
-        if crc32(data) != self._snapshot.checksum:
+        checksum = 0
+        for chunk in chunks_of(self._snapshot.data):
+            checksum = crc32(chunk, checksum)
+        if checksum != self._snapshot.checksum:
             raise StorageCorrupted('the backup is damaged: make another one')
         try:
-            decoded = snapshot_codec.decode(BytesIO(data))
+            decoded = snapshot_codec.decode(DataReader(self._snapshot.data).buffered())
         except (MsgspecError, LookupError) as error:
             raise StorageCorrupted(
                 f'the backup cannot be decoded ({error}): use the release that has made it'

@@ -16,7 +16,7 @@ from typing import Any
 from zlib import crc32
 
 from consensual import __version__
-from consensual.raft.errors import StorageError, StorageFailed
+from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed
 from consensual.raft.records import STREAMED_SIZE, Entry, HardState, Snapshot, SnapshotData, Stored
 from consensual.storage.sqlite import format_1
 from consensual.storage.sqlite import schema as records
@@ -31,6 +31,15 @@ from consensual.storage.sqlite.files import (
 )
 from consensual.storage.sqlite.schema import APPLICATION_ID, FORMAT, LATEST_FORMAT, Row
 from consensual.storage.sqlite.wal import damaged_frame, has_frame, reserve_frames, restore_header
+
+_COMPRESSIONS = {
+    b'\x1f\x8b\x08': 'gzip',
+    b'BZh': 'bzip2',
+    b'\xfd7z': 'xz',
+    b'\x28\xb5\x2f': 'zstd',
+    b'PK\x03': 'zip',
+}
+"""By the first bytes of a file."""
 
 PAGE_SIZE = 4096
 """Bytes of a database page. The write-ahead log consists of frames, each with a changed page."""
@@ -147,7 +156,7 @@ def open_read_only(path: Path) -> sqlite3.Connection:
     `StorageFailed` if it is missing, empty, or not the file of a node.
     """
     if not path.is_file():
-        raise StorageFailed(f'there is no file {path}')
+        raise StorageFailed(f'there is no file {path}{_describe_other_kind(path)}')
     option = 'mode=ro' if wal_of(path).exists() else 'immutable=1'
     try:
         connection = sqlite3.connect(
@@ -163,11 +172,30 @@ def open_read_only(path: Path) -> sqlite3.Connection:
             connection.close()
             raise
     except sqlite3.Error as error:
+        if is_damage(error) and (program := _find_compression(path)):
+            raise StorageCorrupted(
+                f'{path} is compressed with {program}: unpack it first, and pass the result'
+            ) from error
         raise to_storage_error(error, path, 'opening') from error
     if is_empty:
         connection.close()
         raise StorageFailed(f'{path} is empty, so it has no data of a node')
     return connection
+
+
+def _describe_other_kind(path: Path) -> str:
+    if path.is_dir():
+        return ': it is a directory, so add the name of the file'
+    if path.exists():
+        return ': it is a pipe or a device, so save its data to a file first'
+    return ''
+
+
+def _find_compression(path: Path) -> str | None:
+    """Return the program that has compressed a file, if any."""
+    with suppress(OSError), path.open('rb') as file:
+        return _COMPRESSIONS.get(file.read(3))
+    return None
 
 
 def preallocate_wal(path: Path) -> None:

@@ -1,6 +1,9 @@
 """`consensual state` prints a backup, or a running cluster, without the class of the object."""
 
+import gzip
 import json
+import tracemalloc
+from contextlib import redirect_stdout
 from dataclasses import dataclass, field
 
 import pytest
@@ -12,6 +15,7 @@ from consensual.storage.backup import write_backup
 from tests.unit.cli.served_cluster import cluster_served, consensual, run
 from tests.unit.http.serving import Guarded
 from tests.unit.objects.clusters import one_node
+from tests.unit.objects.migrating import back_up
 
 pytestmark = pytest.mark.asyncio
 
@@ -88,3 +92,49 @@ async def test_running_cluster_needs_a_token(capsys):
     async with cluster_served(1, access=Guarded()) as (node,):
         assert await consensual('state', '--node', node.url) == 5
     assert capsys.readouterr().out == ''
+
+
+@dataclass
+class Tables:
+    rows: dict[str, list[dict[str, str]]] = field(default_factory=dict)
+
+    @command
+    def fill(self) -> None:
+        self.rows = {str(number): [{'text': 'x' * 10_000}] for number in range(2000)}
+
+
+async def test_path_has_list_indexes_and_keys_with_dots(tmp_path, capsys):
+    rows = {'ann': [], 'ann.lee': [{}, {'a.b': 'found'}]}
+    async with one_node(Tables(rows)) as cluster:
+        await back_up(cluster, tmp_path)
+    state = 'state', '--backup', tmp_path / 'old.db'
+    for path, expected in ('rows', rows), ('rows.ann.lee.0', {}), ('rows.ann.lee.-1.a.b', 'found'):
+        assert run(*state, path) == 0
+        assert capsys.readouterr().out == json.dumps(expected, indent=2) + '\n'
+    for index in '2', '-3', 'x', '9' * 5000:
+        assert run(*state, f'rows.ann.lee.{index}') == 1
+        assert 'from 0 to 1' in capsys.readouterr().err
+
+
+@pytest.mark.more
+async def test_state_of_a_backup_is_in_memory_once(tmp_path):
+    async with one_node(Tables()) as cluster:
+        await cluster.state.fill()
+        await back_up(cluster, tmp_path)
+    with (tmp_path / 'output').open('w', encoding='utf-8') as file, redirect_stdout(file):
+        tracemalloc.start()
+        try:
+            assert run('state', '--backup', tmp_path / 'old.db') == 0
+            _, peak = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert peak < 1.8 * (tmp_path / 'output').stat().st_size
+
+
+async def test_compressed_backup_or_directory_is_named_as_such(backup, capsys):
+    backup.write_bytes(gzip.compress(backup.read_bytes()))
+    assert run('state', '--backup', backup) == 1
+    error = capsys.readouterr().err
+    assert ('with gzip' in error, 'storage discard' in error) == (True, False)
+    assert run('state', '--backup', backup.parent) == 2
+    assert 'is a directory' in capsys.readouterr().err
