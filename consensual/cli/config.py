@@ -129,11 +129,15 @@ def duration(value: float | str) -> float:
 
 
 def size(value: int | str) -> int:
-    """Return bytes, from a number or from a text such as '500MB' or '2GiB'. Raises `ValueError`."""
-    match = re.fullmatch(r'(\d{1,18}(?:\.\d+)?) ?(?:([KMGT])(i?)B)?', str(value))
+    """Return bytes, from a number or from a text such as '500MB', '2GiB', '2G' or '512Mi'.
+
+    Raises `ValueError`, also for '512m': that is MiB for Docker, and half a byte for Kubernetes.
+    """
+    match = re.fullmatch(r'(\d{1,18}(?:\.\d+)?) ?(?:([kKMGT])(i?)B?)?', str(value))
     count = 0.0
     if match is not None:
-        count = float(match[1]) * (1024 if match[3] else 1000) ** ' KMGT'.index(match[2] or ' ')
+        power = ' KMGT'.index((match[2] or ' ').upper())
+        count = float(match[1]) * (1024 if match[3] else 1000) ** power
     if not 1 <= count < 1 << 62:
         raise ValueError(f"invalid size {value!r}: use bytes, or a text like '500MB' or '2GiB'")
     return int(count)
@@ -156,12 +160,15 @@ def retention(value: int | str) -> Retention:
 def data_directory(text: str, base: Path = Path()) -> Path:
     """Return the path of a data directory, like `path_of`. An empty text stands for `base`."""
     if not text and not (base / DATABASE_NAME).exists():
-        print(
-            'consensual: warning: data-dir is an empty text, so the data goes to '
-            f'{escape(str(base.absolute()))}. Is a variable not set? If you mean it, pass "."',
-            file=sys.stderr,
+        _warn(
+            f'data-dir is an empty text, so the data goes to {escape(str(base.absolute()))}. Is a '
+            'variable not set? If you mean it, pass "."'
         )
     return path_of(text, base)
+
+
+def _warn(text: str) -> None:
+    print(f'consensual: warning: {text}', file=sys.stderr)
 
 
 @dataclass(frozen=True)
@@ -561,10 +568,21 @@ def read_tokens(path: Path | None, variable: str) -> Tokens:
             f'{source}: a token must be 1 to {TOKEN_LIMIT} printable ASCII characters, without '
             'spaces. While you replace it, a second one can be in the next line'
         )
+    _warn_of_quotes(tokens, source)
     if len(tokens) == 1:
         return tokens[0]
     _reject_stray_line(tokens, source)
     return tokens
+
+
+def _warn_of_quotes(tokens: tuple[str, ...], source: str) -> None:
+    """Unlike a shell, `docker run --env-file` keeps quotes. A cluster may rely on that."""
+    if any(re.fullmatch(r'".*"|\'.*\'', token) for token in tokens):
+        _warn(
+            f'{escape(source)}: the quotes around the token are a part of it, so all who use '
+            'it need them. To remove them in a running cluster, replace the token as the '
+            'manual describes'
+        )
 
 
 def _reject_stray_line(tokens: tuple[str, ...], source: str) -> None:
@@ -610,7 +628,15 @@ def config_of(flags: Mapping[str, Any], path: Path | None) -> Config:
             values[item.name] = tuple(value) if isinstance(value, list) else value
         elif item.default is MISSING and item.name not in values:
             raise ConfigError(f'{name} is missing: pass --{name}, or set it in the --config file')
-    return Config(**values)
+    config = Config(**values)
+    for flag in *config.changes, *config.retired:
+        if ',' in flag:
+            _warn(
+                f'{flag!r} is one feature flag, because a comma does not separate names. If you '
+                'meant several, add each as an argument or list item of its own. Keep this name, '
+                'too: once it is active, a node does not start without it'
+            )
+    return config
 
 
 def read_file(path: Path) -> dict[str, Any]:

@@ -238,3 +238,21 @@ def test_empty_data_dir_is_the_present_one_with_a_warning_unless_data_is_there(
     (tmp_path / 'node.db').touch()
     assert config_of({}, file).data_dir == tmp_path
     assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize('name', ['changes', 'retired'])
+def test_comma_stays_in_a_feature_flag_and_gets_a_warning(name: str, capsys: Any) -> None:
+    config = config_of({'url': URL_A, 'data_dir': Path(), name: ['fee,cents', 'tax']}, None)
+    assert getattr(config, name) == ('fee,cents', 'tax')
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "'fee,cents' is one" in warning
+
+
+@pytest.mark.parametrize(('token', 'warns'), [('"abc"', True), ("'abc'", True), ('"abc', False)])
+def test_quotes_stay_in_a_token_and_get_a_warning_without_it(
+    token: str, warns: bool, monkeypatch: pytest.MonkeyPatch, capsys: Any
+) -> None:
+    monkeypatch.setenv('SECRET', token)
+    assert read_token(None, 'SECRET') == token
+    output = capsys.readouterr().err
+    assert ('quotes' in output, 'abc' in output) == (warns, False)

@@ -160,7 +160,14 @@ async def test_no_caller_can_set_the_quota() -> None:
 
 async def test_size_has_decimal_and_binary_units() -> None:
     assert [*map(size, [7, '7', '1.5KB', '2 MiB', '1GB'])] == [7, 7, 1500, 2 << 20, 10**9]
-    for text in '0', '-1', '1G', 'much', '', '9' * 400:
+    assert [*map(size, ['512Mi', '2G', '2Gi', '500k', '5kB'])] == [
+        512 << 20,
+        2 * 10**9,
+        2 << 30,
+        500_000,
+        5000,
+    ]
+    for text in '0', '-1', '512m', '1i', 'much', '', '9' * 400:
         with pytest.raises(ValueError, match='invalid size'):
             size(text)
 
