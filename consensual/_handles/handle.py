@@ -12,6 +12,7 @@ from consensual._handles.methods import MethodCaller
 from consensual._handles.proxy import RemoteObject
 from consensual.machines.parameters import decode
 from consensual.raft.calls.bulk import AnyCommand, BulkCall, Commands, R, SendRound
+from consensual.raft.calls.holding import SingleUse
 from consensual.raft.interfaces import Lease
 from consensual.raft.validation import check_timeout
 
@@ -130,7 +131,7 @@ class Handle:
         of `lease`, and `TooManyWaiting` beyond the limit for watches: one for each awaited lock.
         """
         decode('lock', {'name': name, 'ttl': ttl, 'timeout': timeout}, LockArguments)  # may raise
-        return self._lock_service.lock(name, ttl, timeout)
+        return SingleUse(self._lock_service.lock(name, ttl, timeout), 'lock')
 
     async def run_exclusively(
         self,

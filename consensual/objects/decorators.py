@@ -6,6 +6,7 @@ JSON.
 """
 
 from collections.abc import Callable, Coroutine
+from contextlib import AsyncContextDecorator
 from functools import partial, wraps
 from inspect import iscoroutinefunction, isfunction
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
@@ -19,6 +20,7 @@ from consensual.objects.parts import ReplicatedPart
 from consensual.objects.timer_log import TimerLog
 from consensual.raft import Context
 from consensual.raft.calls.bulk import PreparedCommand
+from consensual.raft.calls.holding import SingleUse
 from consensual.raft.errors import NodeStopped
 from consensual.raft.handlers import current_handler, forbid_in_handler, is_in_handler
 
@@ -157,7 +159,11 @@ def at_caller(method: Any = None, *, cleans_up: bool = False) -> Any:
 
     @wraps(method)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
-        return method(_proxy_of(self), *args, **kwargs)
+        result = method(_proxy_of(self), *args, **kwargs)
+        # Only that of `asynccontextmanager`: a user's own class may allow several uses.
+        if isinstance(result, AsyncContextDecorator) and type(result).__module__ == 'contextlib':
+            return SingleUse(result, call.__name__)
+        return result
 
     setattr(call, AT_CALLER, True)
     setattr(call, CLEANS_UP, cleans_up)

@@ -6,15 +6,17 @@ A task is cancelled. A thread cannot be, so it asks by `check_held`.
 import logging
 import time
 from asyncio import CancelledError, Task, current_task
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import AbstractAsyncContextManager, suppress
 from contextvars import ContextVar
 from queue import Empty, SimpleQueue
 from threading import TIMEOUT_MAX
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from consensual._host.scheduling import Timer
 from consensual.raft.errors import ConsensualError, InvalidParameters
+
+T = TypeVar('T')
 
 MARGIN = 0.1
 """The share of `ttl` by which a holder gives up before the cluster may end its lease.
@@ -34,6 +36,37 @@ _enclosing: ContextVar[tuple['Holding', ...]] = ContextVar('holdings', default=(
 def deadline_of(renewed_at: float, ttl: float) -> float:
     """Return when a holder gives up, if it has sent its last successful renewal at that time."""
     return renewed_at + ttl * (1 - MARGIN)
+
+
+class SingleUse(AbstractAsyncContextManager[T]):
+    """Explains a second `async with`, for which `asynccontextmanager` has an `AttributeError`.
+
+    block: the result of a function with that decorator.
+    method: the name of what the user has called.
+    """
+
+    def __init__(self, block: Any, method: str) -> None:
+        self._block = block
+        self._method = method
+        self._was_entered = False
+
+    async def __aenter__(self) -> T:
+        if self._was_entered:
+            raise RuntimeError(
+                f'the result of {self._method}() can be entered only once: do not keep it, but '
+                f'call {self._method}(…) again for each `async with`'
+            )
+        self._was_entered = True
+        value: T = await self._block.__aenter__()
+        return value
+
+    async def __aexit__(self, *exception: object) -> bool | None:
+        is_handled: bool | None = await self._block.__aexit__(*exception)
+        return is_handled
+
+    def __call__(self, function: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
+        """Decorate a function, so that each call runs in a new block."""
+        return self._block(function)
 
 
 class Canceller:

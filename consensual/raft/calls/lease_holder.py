@@ -25,7 +25,7 @@ from typing import Any, TypeVar
 
 from consensual._host.scheduling import Timer
 from consensual.raft.built_in import END_LEASE, MAX_LEASES, MAX_SECONDS, OPEN_LEASE, RENEW_LEASES
-from consensual.raft.calls.holding import Holding, deadline_of
+from consensual.raft.calls.holding import Holding, SingleUse, deadline_of
 from consensual.raft.calls.retries import is_temporary
 from consensual.raft.errors import (
     ConsensualError,
@@ -178,7 +178,7 @@ class LeaseHolder:
             raise InvalidParameters(
                 f'invalid ttl {ttl!r}: pass a number of seconds above 0, at most {MAX_SECONDS:g}'
             )
-        return self._hold(ttl)
+        return SingleUse(self._hold(ttl), 'lease')
 
     def reuse(self, lease: int) -> None:
         """Let another block have this lease after its own; see `Handle.reuse_lease`."""
