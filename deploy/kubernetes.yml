@@ -84,4 +84,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
+          # Holds about 100 MB of data, but the default quota is up to 800 MB. Add --quota=100MB, or
+          # choose 8Gi before the first start: an existing StatefulSet refuses another size.
+          # See "Size the volumes" in docs/operations/kubernetes.md.
           requests: {storage: 1Gi}
