@@ -8,7 +8,7 @@ from setuptools import find_packages, setup
 here = Path(__file__).parent
 version = re.search(r"__version__ = '([^']+)'", (here / 'consensual/__init__.py').read_text())
 
-http = ['aiohttp>=3.14.4', 'prometheus-client>=0.20']
+http = ['aiohttp>=3.14.4,<4', 'prometheus-client>=0.20']
 grpc = [*http, 'h2>=4.3.0', 'protobuf>=5.26.1']
 
 
@@ -59,6 +59,6 @@ setup(
         # Not in `http`: uvicorn would use uvloop as soon as it is installed. Before 0.23, it
         # delays small writes, so a leader would send its entries only after it has stored them.
         'serve': [*grpc, 'uvloop>=0.23; sys_platform != "win32"'],
-        'demo': ['aiohttp>=3.14.4', 'rich>=13'],
+        'demo': ['aiohttp>=3.14.4,<4', 'rich>=13'],
     },
 )

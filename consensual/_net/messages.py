@@ -353,7 +353,8 @@ async def json_errors(request: web.Request, handler: Handler) -> web.StreamRespo
         return await handler(request)
     except web.HTTPException as error:
         # A JSON error comes from `access_denied`; below 400 it is a redirect, not an error.
-        if error.content_type == 'application/json' or error.status < 400:
+        is_json = error.headers.get('Content-Type', '').startswith('application/json')
+        if is_json or error.status < 400:
             raise
         headers = {
             name: value

@@ -401,7 +401,7 @@ def _run_command(
         print(f'consensual: {printable(text)}', file=sys.stderr)
         return status
     except ImportError as error:
-        print(f'consensual: {error}: pip install aiohttp prometheus-client', file=sys.stderr)
+        print(f'consensual: {error}: pip install "aiohttp<4" prometheus-client', file=sys.stderr)
         return MISUSED
     except KeyboardInterrupt:
         return 130  # 128 + SIGINT, as in shells

@@ -101,7 +101,7 @@ def _serve_page(size: int, port: int) -> int:
     try:
         from consensual.cli.demo.web.server import serve  # noqa: PLC0415 - aiohttp is optional
     except ImportError as error:
-        print(f'demo: --web: {error}: pip install aiohttp prometheus-client', file=sys.stderr)
+        print(f'demo: --web: {error}: pip install "aiohttp<4" prometheus-client', file=sys.stderr)
         return 2
     try:
         asyncio.run(serve(size, port))

@@ -243,7 +243,7 @@ def run(options: argparse.Namespace) -> int:
         logger.error('cannot serve %s: %s', config.url, error)  # noqa: TRY400 - no traceback
         return FAILED if isinstance(error, StorageError) else MISUSED
     except ImportError as error:
-        print(f'serve: {error}: pip install aiohttp prometheus-client', file=sys.stderr)
+        print(f'serve: {error}: pip install "aiohttp<4" prometheus-client', file=sys.stderr)
         return MISUSED
 
 

@@ -6,9 +6,9 @@ lost.
 
 import ssl
 from asyncio import Event, Future, Timeout, get_running_loop, timeout, wait
+from base64 import b64encode
 from collections.abc import Callable, Mapping
 
-from aiohttp import BasicAuth
 from yarl import URL
 
 from consensual._net.errors import explain
@@ -125,8 +125,9 @@ class ClientConnection:
         self, context: ssl.SSLContext | None, headers: Mapping[str, str], limit: Timeout
     ) -> None:
         """Give the connection its transport. Extend `limit` when the node's host has accepted."""
-        if (credentials := BasicAuth.from_url(self.url)) is not None:  # for example, of a proxy
-            headers = {'Authorization': credentials.encode(), **headers}
+        if self.url.user is not None or self.url.password is not None:  # for example, of a proxy
+            credentials = f'{self.url.user or ""}:{self.url.password or ""}'.encode('latin-1')
+            headers = {'Authorization': f'Basic {b64encode(credentials).decode()}', **headers}
         http = await open_http(self.url / CLIENT_PATH, context)
         try:
             limit.reschedule(self._loop.time() + OPEN_TIMEOUT)

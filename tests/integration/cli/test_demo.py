@@ -159,7 +159,7 @@ def test_error_without_aiohttp_names_the_extra_to_install(
     monkeypatch.setitem(sys.modules, 'aiohttp', None)
     assert main(['demo', '--web']) == 2
     error = capsys.readouterr().err
-    assert 'pip install aiohttp prometheus-client' in error
+    assert 'pip install "aiohttp<4" prometheus-client' in error
     assert error.count('\n') == 1
 
 

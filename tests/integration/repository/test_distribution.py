@@ -167,7 +167,7 @@ def test_package_works_without_extras(environment: Environment, tmp_path: Path) 
         ('demo', '--web'),
     ):
         output = run(consensual, *command, cwd=tmp_path, status=2)
-        assert 'pip install aiohttp prometheus-client' in output
+        assert 'pip install "aiohttp<4" prometheus-client' in output
         assert len(output.splitlines()) == 1
 
 
