@@ -33,7 +33,7 @@ class Journal:
         self.commands.clear()
 
 
-class Replica:
+class ToyNode:
     """A node with its disk. It is down at first; each start creates a new `Node`.
 
     disk: the node's data, which is kept while it is down.
@@ -110,34 +110,34 @@ class ToyCluster:
 
     def __init__(self, size: int, heartbeat: float) -> None:
         self.network = Network(Random())  # noqa: S311 - it generates no secret
-        self.replicas: dict[str, Replica] = {}
+        self.replicas: dict[str, ToyNode] = {}
         self._heartbeat = heartbeat
         for _ in range(size):
-            self.add_replica()
+            self.add_node()
 
-    def add_replica(self) -> Replica:
+    def add_node(self) -> ToyNode:
         """Add a node without data, which is down and not a member."""
-        replica = Replica(f'S{len(self.replicas) + 1}', self.network, self._heartbeat)
-        self.replicas[replica.name] = replica
-        return replica
+        toy = ToyNode(f'S{len(self.replicas) + 1}', self.network, self._heartbeat)
+        self.replicas[toy.name] = toy
+        return toy
 
     async def form(self) -> None:
         """Make all nodes members, led by the first one. Raises `ConsensualError`."""
         first, *others = self.replicas.values()
         await first.node.operations.solo()
-        await first.node.operations.attach_nodes([replica.url for replica in others])
+        await first.node.operations.attach_nodes([toy.url for toy in others])
 
     async def close(self) -> None:
         """Kill all nodes, and wait until their tasks have ended."""
-        await asyncio.gather(*(replica.close() for replica in self.replicas.values()))
+        await asyncio.gather(*(toy.close() for toy in self.replicas.values()))
 
-    def leader(self) -> Replica | None:
+    def leader(self) -> ToyNode | None:
         """Return the leader with the highest term. A cut-off leader may have an older term."""
         running = [(r.status, r) for r in self.replicas.values() if r.status is not None]
-        leaders = {status.term: replica for status, replica in running if status.role == 'leader'}
+        leaders = {status.term: toy for status, toy in running if status.role == 'leader'}
         return leaders[max(leaders)] if leaders else None
 
-    async def next_leader(self, old: Replica | None = None) -> Replica:
+    async def next_leader(self, old: ToyNode | None = None) -> ToyNode:
         """Wait until a node other than `old` is the leader, and return it."""
         while (leader := self.leader()) is None or leader is old:
             await asyncio.sleep(self._heartbeat / 10)
@@ -148,12 +148,12 @@ class ToyCluster:
 
         None if no member is running.
         """
-        statuses = [replica.status for replica in self.replicas.values()]
+        statuses = [toy.status for toy in self.replicas.values()]
         members = [s for s in statuses if s is not None and s.role != 'detached']
         return max(members, key=lambda s: (s.term, s.role == 'leader', s.last_index), default=None)
 
-    def members(self) -> list[Replica]:
+    def members(self) -> list[ToyNode]:
         """Return the voters and learners, also those that are down."""
         status = self.latest_status()
         urls = {*status.voters, *status.learners} if status is not None else set()
-        return [replica for replica in self.replicas.values() if replica.url in urls]
+        return [toy for toy in self.replicas.values() if toy.url in urls]

@@ -14,7 +14,7 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from consensual.cli.demo.cluster import Replica
+from consensual.cli.demo.cluster import ToyNode
 from consensual.cli.demo.scenario import Demo
 
 UPDATE_INTERVAL = 0.1
@@ -67,8 +67,8 @@ def picture(demo: Demo) -> Padding:
     table.add_column('', ratio=2)
     latest = demo.cluster.latest_status()
     committed = latest.commit_index if latest is not None else 0
-    for replica in demo.cluster.replicas.values():
-        table.add_row(*_row(demo, replica, committed))
+    for toy in demo.cluster.replicas.values():
+        table.add_row(*_row(demo, toy, committed))
 
     done = len(demo.acknowledged)
     total = len(demo.lines)
@@ -80,16 +80,16 @@ def picture(demo: Demo) -> Padding:
     return Padding(Group(table, Padding(progress, (1, 0, 0, 0))), (1, 0))
 
 
-def _row(demo: Demo, replica: Replica, committed: int) -> tuple[Text, ...]:
-    status = replica.status
+def _row(demo: Demo, toy: ToyNode, committed: int) -> tuple[Text, ...]:
+    status = toy.status
     if status is None:
-        return Text(replica.name), Text('  down', 'bold red')
+        return Text(toy.name), Text('  down', 'bold red')
     role, style = ROLES[status.role]
-    is_cut_off = replica.name in demo.cluster.network.isolated
+    is_cut_off = toy.name in demo.cluster.network.isolated
     # Committed entries that the node has not applied. A detached node does not receive any.
     lag = committed - status.applied_index if status.role != 'detached' else 0
     return (
-        Text(replica.name),
+        Text(toy.name),
         Text(role, style),
         Text(str(status.term)),
         Text(str(status.commit_index)),

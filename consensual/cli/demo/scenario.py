@@ -14,7 +14,7 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
 
-from consensual.cli.demo.cluster import Replica, ToyCluster
+from consensual.cli.demo.cluster import ToyCluster, ToyNode
 from consensual.raft import ConsensualError
 
 HEARTBEAT = 0.05
@@ -69,7 +69,7 @@ class Demo:
         self.acknowledged: set[int] = set()
         self.failed: dict[int, str] = {}
         self.failovers: list[tuple[str, float]] = []
-        self.under_way: dict[Replica, int] = {}
+        self.under_way: dict[ToyNode, int] = {}
         self.start_time = time.monotonic()
         self.next_line = 0
         self.pace: float | None = None
@@ -113,8 +113,8 @@ class Demo:
     async def assemble(self) -> None:
         """Create a cluster of all nodes."""
         replicas = self.cluster.replicas.values()
-        for replica in replicas:
-            await replica.start()
+        for toy in replicas:
+            await toy.start()
         await self.cluster.form()
         leader = await self.cluster.next_leader()
         self.print_event(f'{len(replicas)} nodes form a cluster, led by {leader.name}')
@@ -144,7 +144,7 @@ class Demo:
         self.write_targets.append(leader)
         await asyncio.sleep(0.5)
 
-        newcomer = cluster.add_replica()
+        newcomer = cluster.add_node()
         self.print_event(f'attaching {newcomer.name}')
         await newcomer.start()
         leader = await cluster.next_leader()
@@ -168,16 +168,16 @@ class Demo:
         new_leader = await cluster.next_leader(leader)
         self.print_event(f'{leader.name} transferred leadership to {new_leader.name}')
 
-    async def stop_writing_to(self, replica: Replica) -> None:
+    async def stop_writing_to(self, toy: ToyNode) -> None:
         """Send no more lines to a node, and wait for the results of those that were sent to it.
 
         A detached node rejects lines. If a node is killed, the results of its lines are unknown.
         """
-        self.write_targets.remove(replica)
-        while self.under_way.get(replica):
+        self.write_targets.remove(toy)
+        while self.under_way.get(toy):
             await asyncio.sleep(HEARTBEAT / 10)
 
-    async def time_failover(self, cause: str, old_leader: Replica) -> None:
+    async def time_failover(self, cause: str, old_leader: ToyNode) -> None:
         """Wait until another node leads and a further line is acknowledged; record the time."""
         start = time.monotonic()
         new_leader = await self.cluster.next_leader(old_leader)
@@ -199,15 +199,15 @@ class Demo:
         while self.next_line < end:
             number = self.next_line
             self.next_line += 1
-            replica = self.write_targets[number % len(self.write_targets)]
-            self.under_way[replica] = self.under_way.get(replica, 0) + 1
+            toy = self.write_targets[number % len(self.write_targets)]
+            self.under_way[toy] = self.under_way.get(toy, 0) + 1
             try:
-                await replica.node.execute('append', [number, self.lines[number]], timeout=TIMEOUT)
+                await toy.node.execute('append', [number, self.lines[number]], timeout=TIMEOUT)
                 self.acknowledged.add(number)
             except ConsensualError as error:
                 self.failed[number] = str(error)
             finally:
-                self.under_way[replica] -= 1
+                self.under_way[toy] -= 1
             if self.pace is not None and self.next_line < end:
                 # At most 1 s, also if there are few lines: `time_failover` waits for the next one.
                 await asyncio.sleep(min(1.0, self.pace * WRITERS))
@@ -225,9 +225,9 @@ class Demo:
 
     async def settle(self) -> None:
         """Wait until every member has applied all committed lines."""
-        for replica in self.cluster.members():
+        for toy in self.cluster.members():
             with contextlib.suppress(ConsensualError):
-                await replica.node.ensure_linearizable(timeout=TIMEOUT)
+                await toy.node.ensure_linearizable(timeout=TIMEOUT)
 
     def report(self, throughput: float) -> int:
         """Print the results; return the exit status."""
@@ -236,13 +236,13 @@ class Demo:
         print(f'{throughput:,.0f} lines/s at full speed, through {len(members)} nodes')
         for cause, elapsed in self.failovers:
             print(f'{elapsed:8.3f} s  {cause}')
-        for replica in self.cluster.replicas.values():
-            note = '' if replica in members else '  (detached, keeps its lines)'
-            commands = replica.journal.commands
-            print(f'{replica.name}  {len(commands):6} lines  {digest(commands)}{note}')
+        for toy in self.cluster.replicas.values():
+            note = '' if toy in members else '  (detached, keeps its lines)'
+            commands = toy.journal.commands
+            print(f'{toy.name}  {len(commands):6} lines  {digest(commands)}{note}')
         expected = [[number, self.lines[number]] for number in sorted(self.acknowledged)]
         is_correct = (
-            len({digest(replica.journal.commands) for replica in members}) == 1
+            len({digest(toy.journal.commands) for toy in members}) == 1
             and sorted(members[0].journal.commands) == expected
             and not self.failed
         )

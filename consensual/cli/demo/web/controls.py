@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta, Struct
 
-from consensual.cli.demo.cluster import Replica, ToyCluster
+from consensual.cli.demo.cluster import ToyCluster, ToyNode
 from consensual.cli.demo.network import LATENCY_LIMIT, LOSS_LIMIT
 from consensual.cli.demo.web.events import Events, describe_changes
 from consensual.raft import ConsensualError, NodeStatus
@@ -119,7 +119,7 @@ class Controls:
         self.cluster = ToyCluster(size, heartbeat)
         self.events = Events()
         self._calls: set[asyncio.Task[None]] = set()
-        self._watchers: dict[Replica, asyncio.Task[None]] = {}
+        self._watchers: dict[ToyNode, asyncio.Task[None]] = {}
         self._letters = itertools.cycle(string.ascii_lowercase)  # for commands without a text
 
     @property
@@ -131,8 +131,8 @@ class Controls:
         """Start the first nodes and make them members. Raises `ConsensualError`."""
         network = self.cluster.network
         network.latency, latency = 0.0, network.latency  # so that the page is ready soon
-        for replica in self.cluster.replicas.values():
-            await self._start_node(replica)
+        for toy in self.cluster.replicas.values():
+            await self._start_node(toy)
         await self.cluster.form()
         network.latency = latency
 
@@ -153,42 +153,42 @@ class Controls:
             case Enqueue(text, name):
                 self._enqueue(text or next(self._letters), name)
             case Cut(name):
-                self._cut(self._replica(name))
+                self._cut(self._find_node(name))
             case Heal(name):
                 self._heal(name)
             case Kill(name):
-                self._kill(self._replica(name))
+                self._kill(self._find_node(name))
             case Restart(name):
-                await self._restart(self._replica(name))
+                await self._restart(self._find_node(name))
             case Attach(name):
                 await self._attach(name)
             case Detach(name):
-                self._detach(self._replica(name))
+                self._detach(self._find_node(name))
             case Tune(latency, loss):
                 self.cluster.network.latency = latency
                 self.cluster.network.loss = loss
 
     def _enqueue(self, text: str, name: str) -> None:
-        replica = self._replica(name) if name else self._leader()
+        toy = self._find_node(name) if name else self._leader()
         self._start_call(
-            f'{replica.name}: {text!r}',
+            f'{toy.name}: {text!r}',
             'committed and applied',
-            replica.node.execute('append', text, timeout=CALL_TIMEOUT),
+            toy.node.execute('append', text, timeout=CALL_TIMEOUT),
         )
 
-    def _cut(self, replica: Replica) -> None:
+    def _cut(self, toy: ToyNode) -> None:
         isolated = self.cluster.network.isolated
-        if replica.name in isolated:
-            raise OrderRejected(f'{replica.name} is already cut off')
+        if toy.name in isolated:
+            raise OrderRejected(f'{toy.name} is already cut off')
         # Nodes that are cut off can still reach each other.
         suffix = f' except {", ".join(sorted(isolated))}' if isolated else ''
-        isolated.add(replica.name)
-        self.events.add(f'{replica.name} is cut off from all nodes{suffix}')
+        isolated.add(toy.name)
+        self.events.add(f'{toy.name} is cut off from all nodes{suffix}')
 
     def _heal(self, name: str) -> None:
         """Reconnect the named node; without a name, all nodes that are cut off."""
         isolated = self.cluster.network.isolated
-        if name and self._replica(name).name not in isolated:
+        if name and self._find_node(name).name not in isolated:
             raise OrderRejected(f'{name} is not cut off')
         if not isolated:
             raise OrderRejected('no node is cut off')
@@ -196,52 +196,50 @@ class Controls:
         isolated -= healed
         self.events.add(f'not cut off any more: {", ".join(sorted(healed))}')
 
-    def _kill(self, replica: Replica) -> None:
-        replica.kill()
-        if replica in self._watchers:  # otherwise it was still starting
-            self._watchers.pop(replica).cancel()
-        self.events.add(f'{replica.name} was killed; its disk is kept')
+    def _kill(self, toy: ToyNode) -> None:
+        toy.kill()
+        if toy in self._watchers:  # otherwise it was still starting
+            self._watchers.pop(toy).cancel()
+        self.events.add(f'{toy.name} was killed; its disk is kept')
 
-    async def _restart(self, replica: Replica) -> None:
-        if replica.status is not None:
-            raise OrderRejected(f'{replica.name} is already running')
-        await self._start_node(replica)
-        self.events.add(f'{replica.name} was restarted with its disk')
+    async def _restart(self, toy: ToyNode) -> None:
+        if toy.status is not None:
+            raise OrderRejected(f'{toy.name} is already running')
+        await self._start_node(toy)
+        self.events.add(f'{toy.name} was restarted with its disk')
 
     async def _attach(self, name: str) -> None:
         """Attach the named node; without a name, create a node and attach it."""
         leader = self._leader()
         if name:
-            replica = self._replica(name)
-            if replica.node.status.role != 'detached':
+            toy = self._find_node(name)
+            if toy.node.status.role != 'detached':
                 raise OrderRejected(f'{name} is still a member: detach it first')
         elif len(self.cluster.replicas) >= NODE_LIMIT:
             raise OrderRejected(f'there are {NODE_LIMIT} nodes already, which is the limit')
         else:
-            replica = self.cluster.add_replica()
-            await self._start_node(replica)
-            self.events.add(f'{replica.name} was created without data')
-        self._start_call(
-            f'attaching {replica.name}', 'it is a voter', _reset_and_attach(leader, replica)
-        )
+            toy = self.cluster.add_node()
+            await self._start_node(toy)
+            self.events.add(f'{toy.name} was created without data')
+        self._start_call(f'attaching {toy.name}', 'it is a voter', _reset_and_attach(leader, toy))
 
-    def _detach(self, replica: Replica) -> None:
+    def _detach(self, toy: ToyNode) -> None:
         leader = self._leader()
-        if replica not in self.cluster.members():
-            raise OrderRejected(f'{replica.name} is not a member')
+        if toy not in self.cluster.members():
+            raise OrderRejected(f'{toy.name} is not a member')
         self._start_call(
-            f'detaching {replica.name}',
+            f'detaching {toy.name}',
             'it is not a member any more',
-            leader.node.operations.detach_nodes([replica.url], timeout=CHANGE_TIMEOUT),
+            leader.node.operations.detach_nodes([toy.url], timeout=CHANGE_TIMEOUT),
         )
 
-    def _replica(self, name: str) -> Replica:
+    def _find_node(self, name: str) -> ToyNode:
         replicas = self.cluster.replicas
         if name not in replicas:
             raise OrderRejected(f'unknown node {name!r}; nodes: {", ".join(replicas)}')
         return replicas[name]
 
-    def _leader(self) -> Replica:
+    def _leader(self) -> ToyNode:
         leader = self.cluster.leader()
         if leader is None:
             raise OrderRejected('there is no leader at the moment')
@@ -272,29 +270,29 @@ class Controls:
         else:
             self.events.add(f'{description}: {success}')
 
-    async def _start_node(self, replica: Replica) -> None:
+    async def _start_node(self, toy: ToyNode) -> None:
         """Start a node, and report the changes of its status as events."""
-        await replica.start()
-        statuses = replica.node.watch()
-        watcher = self._report_changes(replica, await anext(statuses), statuses)
-        self._watchers[replica] = asyncio.create_task(watcher)
+        await toy.start()
+        statuses = toy.node.watch()
+        watcher = self._report_changes(toy, await anext(statuses), statuses)
+        self._watchers[toy] = asyncio.create_task(watcher)
 
     async def _report_changes(
-        self, replica: Replica, before: NodeStatus, statuses: AsyncIterator[NodeStatus]
+        self, toy: ToyNode, before: NodeStatus, statuses: AsyncIterator[NodeStatus]
     ) -> None:
         async for after in statuses:
             for text in describe_changes(before, after):
                 self.events.add(text)
             before = after
         # The node has stopped, but was not killed: that would have cancelled this task.
-        self.events.add(f'{replica.name} has failed: {replica.node.status.failure}')
+        self.events.add(f'{toy.name} has failed: {toy.node.status.failure}')
 
 
-async def _reset_and_attach(member: Replica, replica: Replica) -> None:
+async def _reset_and_attach(member: ToyNode, toy: ToyNode) -> None:
     """Reset a detached node, then attach it through a member.
 
     Only a node without data can be attached. Raises `ConsensualError`, also if one of the nodes was
     killed meanwhile.
     """
-    await replica.node.operations.detach()  # erases the data of a detached node
-    await member.node.operations.attach_nodes([replica.url], timeout=CHANGE_TIMEOUT)
+    await toy.node.operations.detach()  # erases the data of a detached node
+    await member.node.operations.attach_nodes([toy.url], timeout=CHANGE_TIMEOUT)

@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from consensual.cli.demo.cluster import Replica
+from consensual.cli.demo.cluster import ToyNode
 from consensual.cli.demo.web.controls import NODE_LIMIT, Controls
 from consensual.raft import Entry, NodeStatus, Stored, records
 from consensual.raft.records import Command, NoOp, OpenSession, payload_count, split
@@ -40,20 +40,20 @@ def picture(controls: Controls) -> dict[str, Any]:
         'has_room': len(cluster.replicas) < NODE_LIMIT,  # whether a new node can be created
         'stable': latest is None or latest.stable,
         'nodes': [
-            _node_picture(replica, latest) | {'is_cut_off': name in cluster.network.isolated}
-            for name, replica in cluster.replicas.items()
+            _node_picture(toy, latest) | {'is_cut_off': name in cluster.network.isolated}
+            for name, toy in cluster.replicas.items()
         ],
     }
 
 
-def _node_picture(replica: Replica, latest: NodeStatus | None) -> dict[str, Any]:
+def _node_picture(toy: ToyNode, latest: NodeStatus | None) -> dict[str, Any]:
     """Return the picture of one node. `latest` is the status with the latest membership."""
-    status = replica.status
-    stored = replica.disk.copy_after_crash().load()
-    is_learner = latest is not None and replica.url in latest.learners
-    is_voter = latest is not None and replica.url in latest.voters
+    status = toy.status
+    stored = toy.disk.copy_after_crash().load()
+    is_learner = latest is not None and toy.url in latest.learners
+    is_voter = latest is not None and toy.url in latest.voters
     return {
-        'name': replica.name,
+        'name': toy.name,
         'role': 'down' if status is None else status.role,
         'membership': 'learner' if is_learner else 'voter' if is_voter else '',
         'commit_index': 0 if status is None else _entry_at(status.commit_index, status, stored),
