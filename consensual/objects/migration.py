@@ -5,6 +5,7 @@ Two checks keep data from vanishing. The codec refuses a field that its class la
 of a set that have become equal, and what a user's `restore` or conversion has skipped.
 """
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from decimal import localcontext
@@ -38,6 +39,8 @@ from consensual.raft.errors import InvalidParameters
 from consensual.raft.schedule.state import Schedule
 from consensual.raft.schema.types import MARKS
 
+logger = logging.getLogger('consensual')
+
 Convert = Callable[[dict[str, Any], list[dict[str, Any]]], object]
 
 FIRST_PROTOCOL = 4
@@ -60,7 +63,8 @@ def migrate_backup(
     """Write a backup for a class that renames, retypes or drops what the old class has stored.
 
     Start a new cluster from it with `restore=`. Locks, leases, the quota and the clock are kept,
-    and fencing tokens and job ids go on rising. This blocks, and has the whole state in memory.
+    and fencing tokens and job ids go on rising. This blocks, and needs about five times the memory
+    of a node.
 
     source: a file from `consensual backup`. It is not changed.
     target: the file to write.
@@ -69,7 +73,7 @@ def migrate_backup(
     convert: a function `(state, timers)` that edits both in place, as `consensual state` prints
         them. It runs once, so it need not be deterministic. Validators do not check its values.
     changes, retired: the feature flags that the new version still passes to `Cluster`. All others
-        are dropped.
+        are dropped, and a warning names them.
     replace: replace `target` if it exists.
 
     Raises `ValueError` with the place if data do not fit to the new class, or if it would lose any.
@@ -103,6 +107,12 @@ def migrate_backup(
     machine.quota.set_limit(contents.state.get('quota'))
     machine.has_initial_state = True
     files.write_backup(target, contents.encode(machine.view(), version), replace=replace)
+    if dropped := [flag for flag in contents.changes if flag not in version.changes]:
+        logger.warning(
+            'the converted backup lacks the flags %s. If the new version still has one of them, '
+            'convert again with it in `changes` or `retired`: otherwise its old branch can run',
+            ', '.join(map(repr, dropped)),
+        )
 
 
 def _check_unused(state: object) -> None:

@@ -24,6 +24,7 @@ class BackupContents:
     state: that of the state machine, as JSON types.
     schedule: the timers and leases.
     protocol_version: the one under which the backup was made.
+    changes: the feature flags that were active then.
     """
 
     def __init__(self, backup: Stored) -> None:
@@ -45,6 +46,7 @@ class BackupContents:
         self.state = decoded.state
         self.schedule = decoded.schedule
         self.protocol_version = protocol_version_of(self._snapshot.configuration.program)
+        self.changes = (self._snapshot.configuration.program or Program()).changes
         # No call is retried in another cluster. But `Sessions.batched` counts for indexes.
         self._sessions = Sessions[Outcome]()
         self._sessions.batched = decoded.sessions.batched

@@ -224,11 +224,12 @@ class Probe:
         return sorted(context().changes & {'old', 'kept', 'done'}), Decimal(1) / 3
 
 
-async def test_only_the_named_flags_stay_and_so_does_the_decimal_context(tmp_path):
+async def test_only_the_named_flags_stay_and_so_does_the_decimal_context(tmp_path, caplog):
     with localcontext(Context(prec=3)):
         async with start(Probe(), changes=['old', 'kept']) as cluster:
             await back_up(cluster, tmp_path)
     migrate(tmp_path, Probe(), changes=['kept'], retired=['done'])
+    assert "lacks the flags 'old'." in caplog.text
     async with restored(tmp_path, Probe(), changes=['kept'], retired=['done']) as cluster:
         assert await cluster.state.look() == (['done', 'kept'], Decimal('0.333'))
 
