@@ -29,7 +29,7 @@ from consensual._parts import (
 )
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.capture import StateCopier
-from consensual.objects.codec.comparison import Comparison
+from consensual.objects.codec.comparison import Comparison, is_small
 from consensual.objects.codec.defaults import (
     Default,
     default_of,
@@ -379,6 +379,18 @@ class Attributes:
             for name, stored in self._stored.items()
         )
 
+    def describe_if_small(self, name: str, rules: Rules) -> bytes | None:
+        """Return an attribute as JSON text; None if it is large, or cannot be encoded."""
+        with suppress(Exception):  # also of a user's conversion; a snapshot reports it
+            value = self._read(self._instance, name)
+            if is_small(value):
+                return self._copier_of(name).describe(value, rules)
+        return None
+
+    def _copier_of(self, name: str) -> StateCopier[Any]:
+        stored = self._stored[name]
+        return stored if isinstance(stored, StateCopier) else self._copier(name, stored.type)
+
     def decode(self, state: Any, rules: Rules) -> Generator[None, None, Any]:
         """Return the values for `write`, yielding between short steps. Changes nothing.
 
@@ -453,8 +465,7 @@ class Attributes:
         object itself is not used, because each process can pass another one to `__init__`.
         """
         default = self._default(name)
-        stored = self._stored[name]
-        copier = stored if isinstance(stored, StateCopier) else self._copier(name, stored.type)
+        copier = self._copier_of(name)
         # Make the default twice: one such as `uuid4` gives two different texts.
         values = [] if default is None else [default.make(), default.make()]
         texts = {copier.encode(each, rules) for each in values}

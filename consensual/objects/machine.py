@@ -38,6 +38,7 @@ from consensual.objects.parts import ReplicatedPart
 from consensual.objects.quota import RESERVE_PROTOCOL, ObjectQuota
 from consensual.objects.upgrades.active_schema import ActiveSchema, Downgrade, find_active_schema
 from consensual.objects.upgrades.announcements import Programs
+from consensual.objects.upgrades.discarded_writes import DiscardedWrites
 from consensual.objects.upgrades.schema import describe
 from consensual.raft import CommandHandler, Processor
 from consensual.raft.built_in import AT_LEASE_END, HAS_ROOM
@@ -80,9 +81,10 @@ class MethodMachine:
         self.queries: dict[str, Processor] = {}
         self._initial_problem: ValueError | None = None
         self._reported_caches: set[str] = set()
-        self._omitted: set[str] = set()  # the cached properties that captures have left out
+        self._omitted: set[str] = set()  # what captures have left out
         self._attributes = divide(state, self._context_of_hooks)
         self.parts = [part for each in self._attributes.values() for part in each.walk()]
+        self._discarded = DiscardedWrites(self._attributes)
         self.quota = ObjectQuota(self.parts)
         self._monitor = Monitor(self.parts)
         self._commands: dict[str, Method] = {}  # also their conditional forms
@@ -131,6 +133,7 @@ class MethodMachine:
             encode_call=self._encode_call,
             overview=self._overview,
             find_omission=self._find_omission,
+            start=self._discarded.start,
             measure=partial(reading.run, self._monitor.measure),
         )
 
@@ -160,6 +163,8 @@ class MethodMachine:
         is_restoring: `restore` follows, with a state that was written under `program`.
         """
         protocol_version = 1 if program is None else program.release
+        on_discard = self._discarded.check(self._rules)
+        self._discarded.forget()
         self._rules = rules_of(protocol_version)
         before = self._active
         context = None if program is None else context_of(program.environment)
@@ -171,10 +176,12 @@ class MethodMachine:
         if active is not None:
             for prefix, attributes in self._attributes.items():
                 attributes.use(active.active, active.active.state.get(prefix))
+            if not active.has_whole_state:
+                self._run_command = self._discarded.watch(self._run_command, active, self._rules)
         if is_restoring or before is None or active is None or not self.has_initial_state:
             self._active = active
             return None
-        changes = [*before.find_changes(active)]
+        changes = [*before.find_changes(active.active, on_discard)]
         if not changes:
             self._active = active
             return None
@@ -405,7 +412,7 @@ class MethodMachine:
         if self.has_own_snapshots:
             return 'stores an object by its own snapshot(), which cannot be checked'
         if self._omitted:
-            return f'leaves the cached_property {min(self._omitted)} out of snapshots'
+            return f'leaves {min(self._omitted)} out of snapshots'
         return ''
 
     def _report_cache(self, name: str) -> None:
@@ -437,8 +444,10 @@ class MethodMachine:
         schema = self._active
         if schema is None or schema.has_whole_state:
             return state
+        on_discard = self._discarded.check(self._rules)
         return Divided(
-            (name, schema.downgrade_view(name, state.get(name, {}))) for name in schema.active.state
+            (name, schema.downgrade_view(name, state.get(name, {}), on_discard))
+            for name in schema.active.state
         )
 
     def _decode(self, state: Mapping[str, Any], rules: Rules) -> Generator[None, None, 'Changes']:

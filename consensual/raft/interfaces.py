@@ -421,6 +421,8 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     prefers_copy: returns whether an `unshared` snapshot would now cost less than a forked process.
     find_omission: returns why the snapshots so far may lack state, as a text that follows the id of
         a node; '' if they are complete. Without this hook, no agreed snapshot is automatic.
+    start: called at each start of the node. Takes a function that returns whether the running
+        command is from before that start.
     """
 
     shape: str = ''
@@ -432,6 +434,7 @@ class MachineHooks(Struct, frozen=True, kw_only=True):
     measure: Callable[[float], 'list[Metric | Table | Problem]'] = lambda _: []
     prefers_copy: Callable[[], bool] = lambda: False
     find_omission: Callable[[], str] | None = None
+    start: Callable[[Callable[[], bool]], None] = lambda _: None
 
 
 def hooks_of(machine: object) -> MachineHooks | None:

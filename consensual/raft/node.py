@@ -435,6 +435,7 @@ class Node:
         return [
             *check_cluster(status, metrics, state),
             *check_states(compared.differing, compared.agreeing),
+            *(() if run is None else run.agreed_snapshots.inspect()),
             *check_replay(status.id, self._applier.changed_past),
             *check_timers(
                 status.id, self._applier.schedule.timer_actions - self._applier.handlers.keys()

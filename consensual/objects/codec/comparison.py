@@ -6,13 +6,14 @@ is several times as fast as a Python loop over the records.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from contextlib import suppress
 from datetime import datetime, time
 from enum import Enum
 from functools import cache, partial
 from itertools import chain, compress, repeat
 from operator import attrgetter, is_, itemgetter
+from random import Random, SystemRandom
 from re import Pattern
 from typing import Any
 
@@ -148,6 +149,8 @@ def _are_exact_of_one_class(
         return values == copies and [*map(_zone_of, values)] == [*map(_zone_of, copies)]
     if container_base_of(kind) or not _have_same_sizes(values, copies):
         return False
+    if _hides_contents(kind) and any(map(_may_lack_contents, values, copies)):
+        return False
     objects.append(values)
     if issubclass(kind, set | frozenset):  # their items have no order, so they cannot be paired
         item_types = {*map(type, _flatten(values)), *map(type, _flatten(copies))}
@@ -245,8 +248,9 @@ class Comparison:
         hashable model in two places, and a model with undeclared attributes.
     allows_shared: the value and its copy can contain the very same object; see `_note_shared`.
     on_cache: gets the name of each `cached_property` whose dict, list or set the copy lacks.
-    on_omission: gets the name of each `cached_property` with any value that may be state. Commands
-        can assign even a number to one, unless its object is frozen.
+    on_omission: gets a description of each value that may be state, and that the copy may lack:
+        that of a `cached_property`, to which commands can assign even a number unless its object is
+        frozen, or an object with hidden contents that a hook has set.
     """
 
     def __init__(
@@ -298,7 +302,7 @@ class Comparison:
         for name in sorted(caches_of(kind).difference(stored)):
             cached = [vars(each)[name] for each in values if name in getattr(each, '__dict__', ())]
             if not all(_is_frozen(kind) and _is_constant(type(each)) for each in cached):
-                self._on_omission(f'{kind.__name__}.{name}')
+                self._on_omission(f'the cached_property {kind.__name__}.{name}')
             if any(isinstance(each, dict | list | set | deque) for each in cached):
                 self._on_cache(f'{kind.__name__}.{name}')
 
@@ -326,7 +330,7 @@ class Comparison:
             )
 
     def _compare(self, value: Any, copy: Any) -> None:
-        kind = type(value)
+        kind: type = type(value)
         if kind is not type(copy):
             raise self._difference(value, copy)
         if value is copy and self._allows_shared and not _is_constant(kind):
@@ -342,6 +346,8 @@ class Comparison:
             if (value, value.tzinfo, value.fold) != (copy, copy.tzinfo, copy.fold):
                 raise self._difference(value, copy)
         else:
+            if _hides_contents(kind) and _may_lack_contents(value, copy):
+                self._on_omission(f'the {kind.__name__} that a hook has set in {self._name}')
             self.check_owners(self._name, [value])
             self._compare_contents(value, copy)
 
@@ -372,6 +378,23 @@ class Comparison:
 
     def _difference(self, value: Any, copy: Any) -> ValueError:
         return ValueError(self._name + difference(value, copy))
+
+
+@cache
+def _hides_contents(kind: Any) -> bool:
+    """Return whether commands can change such objects in a way that `_parts_of` does not show."""
+    if issubclass(kind, list | SystemRandom) or is_record(kind):
+        return False
+    return issubclass(kind, MutableSequence | Iterator | Random) or hasattr(kind, 'hexdigest')
+
+
+def _may_lack_contents(value: object, copy: Any) -> bool:
+    """Return whether the copy of an object that hides its contents may have other ones."""
+    if isinstance(value, bytearray):  # a stored field can have this type, too
+        return bool(value != copy)
+    if isinstance(value, MutableSequence):  # a `threading.Condition` has an empty deque
+        return bool(value or copy)
+    return True
 
 
 def _is_constant(kind: type) -> bool:

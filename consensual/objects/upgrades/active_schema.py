@@ -28,6 +28,9 @@ from consensual.raft.schema.types import Record, Schema, decode
 
 Downgrade = Callable[[Any], Any]
 
+OnDiscard = Callable[[str, str, object], None]
+"""Gets the path of an attribute, and the name and value of a field that is left out of it."""
+
 
 class ActiveSchema:
     """Downgrades values from this node's own schema to the active schema.
@@ -127,27 +130,29 @@ class ActiveSchema:
             return state
         return self._lenient.narrow(state, self.own.state[prefix], record)
 
-    def downgrade_view(self, prefix: str, view: Any) -> Any:
+    def downgrade_view(self, prefix: str, view: Any, on_discard: OnDiscard | None) -> Any:
         """Like `downgrade_component`, for `Attributes.view`. Large values are read later."""
         record = self.active.state[prefix]
         if record is None:
             return view
         own = _types_in(self.own, self.own.state[prefix])
         active = _types_in(self.active, record)
-        return Divided(
-            (name, self._downgrade_lazily(value, own[name], active[name]))
-            for name, value in view.items()
-            if name in active
-        )
+        result = Divided((name, value) for name, value in view.items() if name in active)
+        for name, value in result.items():
+            if not self._lenient.is_same(own[name], active[name]):
+                downgrade = self._make_downgrade(prefix + name, own[name], active[name], on_discard)
+                result[name] = _downgrade_lazily(value, downgrade)
+        return result
 
-    def _downgrade_lazily(self, view: Any, own: Any, active: Any) -> Any:
-        if self._lenient.is_same(own, active):
-            return view
-        downgrade = partial(self._lenient.narrow, new=own, old=active)
-        if isinstance(view, Batches) and not isinstance(view, SortedBatches):
-            texts = (msgspec.json.encode(downgrade(decode_part(text))) for text in view.texts)
-            return Batches(texts, is_dict=view.is_dict)
-        return Deferred(lambda: downgrade(join(view))) if is_large(view) else downgrade(join(view))
+    def _make_downgrade(
+        self, path: str, own: Any, active: Any, on_discard: OnDiscard | None
+    ) -> Downgrade:
+        """Return the downgrade of an attribute from its type `own` to the type `active`."""
+        downgrader = self._lenient
+        if on_discard is not None:
+            report = partial(on_discard, path)
+            downgrader = Downgrader(self.own, self.active, is_strict=False, on_discard=report)
+        return partial(downgrader.narrow, new=own, old=active)
 
     def find_downgrade(self, path: str) -> Downgrade | None:
         """Return the downgrade for the attribute at a path, such as 'shop.mails.jobs'.
@@ -165,22 +170,32 @@ class ActiveSchema:
             active = _types_in(self.active, active)[name]
         return partial(self._lenient.narrow, new=own, old=active)
 
-    def find_changes(self, later: 'ActiveSchema') -> Iterator[tuple[str, str, Downgrade | None]]:
+    def find_changes(
+        self, later: Schema, on_discard: OnDiscard | None
+    ) -> Iterator[tuple[str, str, Downgrade | None]]:
         """Yield `(prefix, name, downgrade)` for each attribute that a later schema adds or extends.
 
         `downgrade` converts a value of JSON types to the active schema; None for a new attribute.
         """
-        downgrader = Downgrader(later.active, self.active, is_strict=False)
-        for prefix, record in later.active.state.items() if self.active.state else ():
+        downgrader = Downgrader(later, self.active, is_strict=False)
+        for prefix, record in later.state.items() if self.active.state else ():
             if record is None:
                 continue
             old = _types_in(self.active, self.active.state.get(prefix))
             own = _types_in(self.own, self.own.state[prefix])
-            for name, type_ in _types_in(later.active, record).items():
+            for name, type_ in _types_in(later, record).items():
                 if name not in old:
                     yield prefix, name, None
                 elif not downgrader.is_same(type_, old[name]):
-                    yield prefix, name, partial(self._lenient.narrow, new=own[name], old=old[name])
+                    path = prefix + name
+                    yield prefix, name, self._make_downgrade(path, own[name], old[name], on_discard)
+
+
+def _downgrade_lazily(view: Any, downgrade: Downgrade) -> Any:
+    if isinstance(view, Batches) and not isinstance(view, SortedBatches):
+        texts = (msgspec.json.encode(downgrade(decode_part(text))) for text in view.texts)
+        return Batches(texts, is_dict=view.is_dict)
+    return Deferred(lambda: downgrade(join(view))) if is_large(view) else downgrade(join(view))
 
 
 @lru_cache(maxsize=16)

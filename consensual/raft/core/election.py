@@ -178,6 +178,8 @@ def become_leader(state: State) -> None:
     # The time of the last entry may be ahead of this node's clock. Set the clock to that time, or
     # the cluster's time would stand still until the clock catches up.
     state.clock_offset = replication.cluster_time(state) - state.now
+    if state.first_contact is None:
+        state.first_contact = state.current_term, replication.cluster_time(state)
     leader = Leader(state.log.last_index + 1, state.now)
     state.role = leader
     # The peers are added before the no-op is appended, so their next index is that of the no-op.

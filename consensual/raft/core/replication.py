@@ -418,6 +418,8 @@ def handle_append_entries(state: State, call: RequestId, request: AppendEntries)
     # A new leader's clock may be behind the old leader's. Follow the new clock anyway: with the old
     # leader's time, this node would end leases too early if it became the leader.
     state.clock_offset = request.leader_time - state.now
+    if state.first_contact is None:
+        state.first_contact = request.term, request.leader_time
     log = state.log
     previous = request.prev_log_index
     if not _has_previous_entry(log, request):

@@ -242,6 +242,8 @@ class State:
     has_all_configurations: False if a configuration with this node may have been compacted away in
         an earlier run.
     clock_offset: the cluster's time minus `now`; see `replication.cluster_time`.
+    first_contact: the term and the cluster's time when this node first followed a leader's clock
+        since its start, or led. Earlier entries may be older than that start.
     led_until: the latest time of the cluster at which this node knew that a leader was at work.
     write_started_at: when the driver was given the latest write.
     discovery, discovery_deadline: the latest round of requests to the other nodes while a cluster
@@ -269,6 +271,7 @@ class State:
         'discovery_deadline',
         'durability',
         'effects',
+        'first_contact',
         'foreign_peer',
         'has_all_configurations',
         'id',
@@ -336,6 +339,7 @@ class State:
         self.commit_index = min(max(commit_index, self.snapshot_index), self.log.last_index)
         self.next_to_apply = self.commit_index + 1
         self.clock_offset = self.log.time_at(self.log.last_index) - now
+        self.first_contact: tuple[int, float] | None = None
         self.led_until = 0.0
         self.configurations = [_NO_CONFIGURATION]
         self.last_checked_configuration = _NO_CONFIGURATION
@@ -421,6 +425,7 @@ class State:
         self.commit_index = 0
         self.next_to_apply = 1
         self.clock_offset = -self.now
+        self.first_contact = None
         self.led_until = 0.0
         self.drop_configurations(1)
         self.forget_identity()
@@ -521,7 +526,8 @@ class State:
                 f'{self.id} cannot go on: this version has retired {flag!r}, but its data begin '
                 'before that flag was active. Nothing was lost. Run a version with that name in '
                 '`changes` on all members. Once it is active, run `consensual snapshot --all`, '
-                'then start this version. In development, start with an empty data directory'
+                'then start this version. In development, or for a replica whose voters run this '
+                'version already, start with an empty data directory'
             )
 
     def _find_committed_configuration(self) -> None:

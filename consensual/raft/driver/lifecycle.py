@@ -3,7 +3,8 @@
 `stop` does the following, in this order:
 
 1. While the node still works as usual, it records the time, a voter proposes an agreed snapshot,
-   and a leader hands over. A replica without a storage tells the leader that it leaves.
+   and a leader records the latest failures and hands over. A replica without a storage tells the
+   leader that it leaves.
 2. From now on every new call raises `NodeStopped`, and all waiting calls fail.
 3. Messages to other nodes are cancelled. The write in progress completes, and the rest of the
    log is written.
@@ -63,6 +64,7 @@ class Run:
         self.snapshotter = Snapshotter(runtime)
         self.backlog_reporter = BacklogReporter(runtime)
         self.verifier = Verifier(runtime, commands, reports)
+        self.divergence = Divergence(runtime, reports, self.verifier, self.snapshotter)
         self.upgrades = Upgrades(runtime, reports, self.verifier, self.membership_requests)
         self.agreed_snapshots = AgreedSnapshots(runtime, reports, self.verifier, self.snapshotter)
         self.snapshot_proposals = SnapshotProposals(
@@ -74,8 +76,9 @@ class Run:
         # Components that add or count commands come before `command_requests`, which sends them.
         runtime.components = (
             runtime.workload,
+            check,
             self.verifier,
-            Divergence(runtime, reports, self.verifier, self.snapshotter),
+            self.divergence,
             self.agreed_snapshots,
             self.expiry_requests,
             self.retained_results,
@@ -280,8 +283,10 @@ class Lifecycle:
         reserved = (
             election_timeout if _must_hand_over(runtime.state) else runtime.settings.heartbeat
         )
+        await run.divergence.record_failures(deadline - reserved)  # or a voter may doubt them
         await run.snapshot_proposals.before_stop(deadline - reserved)
         await run.agreed_snapshots.leave()  # takes a heartbeat at most
+        await run.divergence.record_failures(deadline)  # calls have gone on meanwhile
         await self._hand_over(run, deadline - runtime.loop.time())
         await run.snapshot_proposals.finish_storing(deadline)
 

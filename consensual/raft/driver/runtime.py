@@ -178,6 +178,7 @@ class RaftRuntime:
             await result_of(self._storage.close())
             raise
         self.recovered_index = self.state.log.last_index
+        self.applier.machine.hooks.start(self.is_applying_old_entry)
         if stored is not None and stored.snapshot is not None:
             self.applier.expect_snapshot(stored.snapshot)
         self.schedule()
@@ -396,6 +397,31 @@ class RaftRuntime:
             self._handle_request(request, lambda reply: on_reply(request, reply))
         else:
             self._send_request(request, on_reply)
+
+    @property
+    def has_current_commit(self) -> bool:
+        """Whether this node knows a leader, and a committed entry of that leader's term."""
+        state = self.state
+        if state.leader is None:
+            return False
+        return state.log.matches(state.commit_index, state.current_term)
+
+    def is_applying_old_entry(self) -> bool:
+        """Return whether the entry that is being applied may be older than this node's start.
+
+        Its caller may have got the outcome long ago, from another host or version. The time stamp
+        alone does not show that, because the cluster's clock stands still while all nodes are down.
+        """
+        log = self.state.log
+        index = self.applier.applied_index + 1
+        contact = self.state.first_contact
+        if contact is None or index <= self.recovered_index:
+            return True
+        if not log.base_index < index <= log.last_index:  # replaced during an async handler
+            return True
+        entry = log.entry_at(index)
+        term, time = contact
+        return entry.term < term or entry.time < time
 
     def find_leader(self) -> Member | None:
         """Return the leader, or None if no leader is known or its address is not known."""

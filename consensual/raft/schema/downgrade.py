@@ -6,7 +6,7 @@ cluster uses (`old`). They are not active yet, and the downgrade leaves them out
 how types are written.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import NoneType
 from typing import Any, NamedTuple
 
@@ -47,9 +47,19 @@ class Downgrader:
         field is left out only if it has its default. Anything else that is new raises `Unused`.
         False for a state or a result: new fields are always left out. New members of enums and
         unions are kept, because nothing in the old schema could replace them.
+    on_discard: gets the name and the value of each new field that is left out, unless that value is
+        its default.
     """
 
-    def __init__(self, new: Schema, old: Schema, *, is_strict: bool) -> None:
+    def __init__(
+        self,
+        new: Schema,
+        old: Schema,
+        *,
+        is_strict: bool,
+        on_discard: Callable[[str, object], None] | None = None,
+    ) -> None:
+        self._on_discard = on_discard
         self._new = new
         self._old = old
         self._is_strict = is_strict
@@ -178,6 +188,8 @@ class Downgrader:
                 continue
             if self._is_strict and encode_sorted(item).decode() != field.default:
                 raise Unused(field.name)
+            if self._on_discard is not None and _is_written(field, item):
+                self._on_discard(field.name, item)
 
     def _has_type(self, item: Any, field: Field, marks: dict[str, str]) -> bool:
         """Return whether a field has a value of its type, and not a default that does not fit."""
@@ -197,6 +209,12 @@ class Downgrader:
             elif not self.is_same(field.type, before[field.name].type):
                 changes.changed.append((key, field, before[field.name]))
         return changes
+
+
+def _is_written(field: Field, value: object) -> bool:
+    if field.name.startswith('$'):  # such as the tag: it describes the record
+        return False
+    return not field.has_constant_default or value != msgspec.json.decode(field.default)
 
 
 def _without_unused_marks(record: dict[str, Any]) -> dict[str, Any]:

@@ -216,8 +216,8 @@ IN_USE = (
         'new_fields_keep_early_values',
         Edit(
             MACHINE,
-            '        changes = [*before.find_changes(active)]',
-            '        changes = [*before.find_changes(before)]',
+            '        changes = [*before.find_changes(active.active, on_discard)]',
+            '        changes = [*before.find_changes(before.active, on_discard)]',
         ),
         'new fields begin with their defaults when they come into use (docs/design.md §4)',
         0,

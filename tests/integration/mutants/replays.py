@@ -5,6 +5,8 @@ from tests.integration.mutants.mutant import Edit, Mutant
 DIVERGENCE = 'driver/background/divergence.py'
 AGREED = 'driver/background/agreed_snapshots.py'
 AGREED_TEST = 'tests/unit/objects/test_agreed_snapshots.py'
+CHECK = 'driver/requests/command_check.py'
+START_TEST = 'tests/unit/objects/test_starts.py'
 LOST_TEST = 'tests/unit/raft/node/test_lost_commands.py'
 
 REPLAYS = (
@@ -36,6 +38,49 @@ REPLAYS = (
         'a failure that was only replayed proves nothing (docs/design.md §4)',
         0,
         killed_by=(AGREED_TEST, 'test_write_that_fails_in_several_replays_is_not_lost'),
+    ),
+    Mutant(
+        'start_does_not_wait_for_the_activation',
+        Edit(CHECK, 'if not self._may_activate():', 'if True:'),
+        'a start waits for an activation that is due (docs/design.md §4)',
+        0,
+        killed_by=(START_TEST, 'test_first_calls_write_to_a_new_attribute_after_its_activation'),
+    ),
+    Mutant(
+        'first_call_is_judged_before_a_commit',
+        Edit(
+            'driver/runtime.py',
+            'return state.log.matches(state.commit_index, state.current_term)',
+            'return True',
+        ),
+        "a node sends no command until it knows a commit of the leader's term (docs/design.md §4)",
+        0,
+        killed_by=(START_TEST, 'test_first_call_on_the_files_of_an_earlier_protocol_is_applied'),
+    ),
+    Mutant(
+        'replay_with_other_results_becomes_final',
+        Edit(DIVERGENCE, 'self._checksums.changed_result = interval.end, names[0]', 'pass'),
+        'no automatic snapshot follows a replay with other results (docs/design.md §4)',
+        0,
+        killed_by=(AGREED_TEST, 'test_stop_after_a_replay_with_other_results_leaves_the_way_back'),
+    ),
+    Mutant(
+        'later_record_ends_no_doubt',
+        Edit(
+            'driver/apply/failures.py',
+            'if record is None or not record.proves(failure):',
+            'if True:',
+        ),
+        'a record that proves a failure ends the doubt about it (docs/design.md §4)',
+        0,
+        killed_by=(AGREED_TEST, 'test_later_record_of_the_leader_ends_a_doubt'),
+    ),
+    Mutant(
+        'node_proves_what_is_older_than_its_start',
+        Edit('driver/runtime.py', 'entry.term < term or entry.time < time', 'entry.term < term'),
+        'a node proves nothing about entries older than its start (docs/design.md §4)',
+        0,
+        killed_by=(AGREED_TEST, 'test_node_proves_no_failure_of_an_entry_from_before_its_start'),
     ),
     Mutant(
         'retired_flag_is_replayed',

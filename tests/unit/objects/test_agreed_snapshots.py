@@ -1,13 +1,21 @@
 """Agreed snapshots keep the past from edited code, and never make a wrong state final."""
 
 import asyncio
-from contextlib import contextmanager
+import hashlib
+import io
+import itertools
+import logging
+import threading
+from array import array
 from dataclasses import dataclass, field
 from functools import cached_property
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
 
 import pytest
 
-from consensual import command, context
+from consensual import command
 from consensual.collections import Counter
 from consensual.machines import KeyValueStore
 from consensual.raft.driver.background.agreement import Answer, read_marker
@@ -19,77 +27,20 @@ from consensual.raft.errors import (
     ProgramOutdated,
     SnapshotFailed,
 )
-from consensual.testing import Simulation
 from tests.unit.objects.clusters import three_nodes, use_protocol
-
-HEARTBEAT = 0.4
-STOP_TIME = 2 * 5 * HEARTBEAT
-
-
-def bank(fee=1, *, error=None, reply='ok'):
-    @dataclass
-    class Bank:
-        fees: int = 0
-        notes: list[str] = field(default_factory=list)
-
-        @command
-        def pay(self) -> str:
-            if error is not None:
-                raise error
-            self.fees += 10 if 'dear' in context().changes else fee
-            return reply
-
-        @command
-        def note(self, kibibytes: int) -> None:
-            self.notes = ['x' * 1024] * kibibytes
-
-        @command
-        def pay_later(self, seconds: float) -> None:
-            context().call_later(seconds, self.pay)
-
-    return Bank
-
-
-@contextmanager
-def running(cls, nodes=3, **options):
-    """Not watched: the simulator would report the edits, which production cannot do."""
-    options |= {'heartbeat': HEARTBEAT, 'timeout': 20, 'is_watched': False, 'is_traced': False}
-    with Simulation(cls, **options) as simulation:
-        simulation.start_peers(nodes)
-        simulation.run(5)
-        yield simulation
-
-
-def call(simulation, name, *arguments):
-    node = simulation.leader
-    return node.call(getattr(node.machine, name)(*arguments)).result()
-
-
-def kill_all(simulation, cls, **options):
-    for node in simulation:
-        node.restart_with(cls, **options)
-    simulation.run(8)
-
-
-def agree(node, **options):
-    node.call(node.node.operations.take_agreed_snapshot(**options)).result()
-
-
-def fees(simulation):
-    return [node.machine.fees for node in simulation]
-
-
-def snapshots(simulation):
-    return {getattr(node.disk.contents.snapshot, 'index', None) for node in simulation}
-
-
-def problems(node):
-    return [it.kind for it in node.node.problems() if it.kind not in ('memory', 'disk')]
-
-
-def follower_of(simulation):
-    return next(node for node in simulation if node is not simulation.leader)
-
+from tests.unit.objects.deployments import (
+    STOP_TIME,
+    agree,
+    bank,
+    call,
+    fees,
+    follower_of,
+    kill_all,
+    problems,
+    running,
+    snapshots,
+    stop_all,
+)
 
 # When they happen.
 
@@ -294,6 +245,60 @@ def test_some_states_get_one_only_on_request(cls, kibibytes, options, reason):
         assert (node.status.commands_to_replay, node.status.no_agreed_snapshot) == (0, None)
 
 
+def with_hook(make):
+    @dataclass
+    class Room:
+        stored: bytearray
+
+        def __post_init__(self):
+            self.unstored = make()
+
+    @dataclass
+    class House:
+        rooms: list[Room] = field(default_factory=list)
+
+        @command
+        def build(self, count: int) -> None:
+            self.rooms = [Room(bytearray(b'a')) for _ in range(count)]
+            if hasattr(self.rooms[-1].unstored, 'append'):
+                self.rooms[-1].unstored.append(1)
+
+    return House
+
+
+HIDDEN_CONTENTS = {
+    'array': lambda: array('i'),
+    'bytearray': bytearray,
+    'StringIO': io.StringIO,
+    'count': itertools.count,
+    'Random': lambda: Random(1),
+    'blake2b': hashlib.blake2b,
+}
+
+
+@pytest.mark.parametrize('count', [1, 20])
+@pytest.mark.parametrize('name', HIDDEN_CONTENTS)
+def test_none_omits_the_contents_of_what_a_hook_has_set(name, count):
+    with running(with_hook(HIDDEN_CONTENTS[name]), 1) as simulation:
+        call(simulation, 'build', count)
+        simulation.run(12)
+        assert f'the {name} that a hook has set' in simulation.leader.status.no_agreed_snapshot
+        stop_all(simulation)
+        assert snapshots(simulation) == {None}
+
+
+@pytest.mark.parametrize('count', [1, 20])
+@pytest.mark.parametrize(
+    'make', [threading.Lock, threading.Event, Path, logging.getLogger, SimpleNamespace]
+)
+def test_locks_paths_loggers_and_plain_objects_of_a_hook_stop_none(make, count):
+    with running(with_hook(make), 1) as simulation:
+        call(simulation, 'build', count)
+        simulation.run(12)
+        status = simulation.leader.status
+        assert (status.commands_to_replay, status.no_agreed_snapshot) == (0, None)
+
+
 def test_request_returns_when_all_voters_have_stored_any_state_machine():
     with running(KeyValueStore, write_time=0.05) as simulation:
         node = follower_of(simulation)
@@ -367,6 +372,112 @@ def test_write_that_fails_in_several_replays_is_not_lost(nodes, seconds):
                 node.stop().result()
         kill_all(simulation, bank())
         assert fees(simulation) == [1] * nodes
+
+
+def test_differing_states_are_a_problem_until_the_voters_agree():
+    with running(bank()) as simulation:
+        edited = follower_of(simulation)
+        edited.restart_with(bank(5))
+        call(simulation, 'pay')
+        simulation.run(12)
+        assert [problems(node) for node in simulation] == [['state']] * 3
+        edited.restart_with(bank())
+        simulation.run(25)
+        assert [problems(node) for node in simulation] == [[]] * 3
+
+
+def test_verification_replaces_the_finding_of_an_attempt():
+    with running(bank()) as simulation:
+        leader = simulation.leader
+        edited = follower_of(simulation)
+        edited.restart_with(bank(5))
+        call(simulation, 'pay')
+        simulation.run(12)
+        edited.restart_with(bank())
+        simulation.run(1)
+        assert problems(leader) == ['state']
+        leader.call(leader.node.operations.verify()).result()
+        assert problems(leader) == []
+
+
+def test_stop_after_a_replay_with_other_results_leaves_the_way_back():
+    with running(bank()) as simulation:
+        follower_of(simulation).crash()
+        call(simulation, 'pay')
+        simulation.run(4)
+        kill_all(simulation, bank(0, reply='free'))
+        assert 'another result' in simulation.leader.status.no_agreed_snapshot
+        stop_all(simulation)
+        kill_all(simulation, bank())
+        assert fees(simulation) == [1, 1, 1]
+
+
+def fail_a_call(simulation):
+    with pytest.raises(ProcessorFailed):
+        call(simulation, 'pay')
+
+
+def test_later_record_of_the_leader_ends_a_doubt():
+    with running(bank(error=ValueError)) as simulation:
+        fail_a_call(simulation)
+        simulation.run(0.1)
+        follower_of(simulation).restart()
+        simulation.run(25)
+        assert [node.status.commands_to_replay for node in simulation] == [0, 0, 0]
+
+
+def test_leader_that_stops_last_proves_the_failures_to_restarted_followers():
+    with running(bank(error=ValueError)) as simulation:
+        leader = simulation.leader
+        fail_a_call(simulation)
+        simulation.run(0.1)
+        for node in simulation:
+            if node is not leader:
+                node.restart()
+                simulation.run(0.5)
+        leader.stop().result()
+        assert None not in snapshots(simulation)
+
+
+def test_node_proves_no_failure_of_an_entry_from_before_its_start():
+    with running(bank()) as simulation:
+        late = follower_of(simulation)
+        late.crash()
+        call(simulation, 'pay')
+        late.restart_with(bank(error=MemoryError))  # which it records at once
+        assert simulation.run_until(lambda: has_record(late))
+        kill_all(simulation, bank(error=MemoryError))
+        simulation.run(15)
+        stop_all(simulation)
+        kill_all(simulation, bank())
+        assert fees(simulation) == [1, 1, 1]
+
+
+def has_record(node):
+    return any(
+        '"gaps"' in getattr(it.payload, 'parameters', '') for it in node.disk.contents.entries
+    )
+
+
+@pytest.mark.parametrize(
+    ('edited', 'seconds'),
+    [(bank(error=ValueError), 0), (bank(reply='thanks'), 4)],
+    ids=['failure', 'result'],
+)
+def test_lasting_doubt_is_logged_once_with_a_cure_that_works(edited, seconds, caplog):
+    with running(bank(), 1) as simulation:
+        node = simulation['n1']
+        call(simulation, 'pay')
+        simulation.run(seconds)
+        node.restart_with(edited)
+        node.node.logger.setLevel(logging.WARNING)
+        node.node.logger.addHandler(caplog.handler)
+        simulation.run(35)
+        assert caplog.text.count('consensual snapshot --all') == 1
+        agree(node)
+        call(simulation, 'note', 1)
+        simulation.run(12)
+        assert node.status.commands_to_replay == 0
 
 
 def test_recorded_failure_that_a_replay_repeats_prevents_nothing():

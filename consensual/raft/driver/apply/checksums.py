@@ -74,6 +74,8 @@ class OutcomeChecksums:
     results: the results that are not in a checksum yet, by command name. Callers may append a
         result directly if its type is in `CONSTANTS`; they must call `add` for any other.
     failures: which commands have failed. Only used if `has_failure_records`.
+    changed_result: the end of the latest interval for which a replay has had other checksums than
+        the log, and the name of such a command.
     uncompared: the names of the commands whose outcomes are left out.
     on_outcome: called once there are new results and `is_watched` is False, which then turns True.
     on_failure: called for each command that has failed, after `failures` has it.
@@ -84,6 +86,7 @@ class OutcomeChecksums:
         self.uncompared: Collection[str] = ()
         self.results: defaultdict[str, list[Any]] = defaultdict(list)
         self.failures = Failures()
+        self.changed_result = 0, ''
         self.has_failure_records = False
         self.is_watched = True
         self.on_outcome: Callable[[], None] = lambda: None
@@ -176,6 +179,8 @@ class OutcomeChecksums:
         self._is_protocol_2 = protocol_version == 2
         self._needs_record = self.has_failure_records and index is not None and not self.is_empty
         self.has_failure_records = protocol_version >= 4
+        if index is None:  # the state was replaced
+            self.changed_result = 0, ''
         self._start = index
         self._batch_end = 0
         self.is_watched = False

@@ -10,7 +10,8 @@ nodes alike. So from protocol version 4 on, the log records which commands have 
     13  @outcomes  of the commands after 10, up to 12, only 12 has failed
 
 If 11 fails after a restart, it is *lost*. If 12 succeeds, it is *revived*. If the node was killed
-before entry 13, the failure of either is *doubted*: nothing shows what its caller was told.
+before entry 13, the failure of either is *doubted*: nothing shows what its caller was told. A
+later record ends that doubt, unless its writer, too, was started after the command.
 
 A record names single commands, so it also serves a node whose snapshot covers a part of its range.
 If two records cover a command, the first one counts.
@@ -97,7 +98,7 @@ def changed_state(number: int, *, was_voter: bool) -> ChangedPast:
         f'All voters had the same state at the index {number}, but it is another one',
         'A command was edited without a flag in `changes`, or is not deterministic. Start the '
         "previous version there once, or replace that node's data if another member has the state. "
-        f'To keep the present state, {_ACCEPT}',
+        f'Only if all voters report this, you can keep the present state: on each, {_ACCEPT}',
         keeps_log=was_voter,
     )
 
@@ -147,11 +148,13 @@ class Failures:
     """The failures of one node, until the log says whether they were expected.
 
     changed_past: the first finding that keeps the log; without one, the first finding.
-    doubted: the latest failure in a replay that no record in the stored log proves.
+    awaiting_proof: the latest failure in a replay whose record is still to come.
+    doubted: the latest failure in a replay that its record has not proved, or that gets none.
     """
 
     def __init__(self) -> None:
         self.changed_past: ChangedPast | None = None
+        self.awaiting_proof: Failure | None = None
         self.doubted: Failure | None = None
         self._logged: ChangedPast | None = None
         self._unproven = 0  # see `FailureRecord`
@@ -164,6 +167,11 @@ class Failures:
         """The finding for which this node keeps its log, if there is one."""
         past = self.changed_past
         return past if past is not None and past.keeps_log else None
+
+    @property
+    def has_unrecorded(self) -> bool:
+        """Whether a failure waits for its record."""
+        return bool(self._unrecorded)
 
     def report(self, past: ChangedPast) -> None:
         """Add a finding."""
@@ -185,7 +193,7 @@ class Failures:
 
     def begin(self, count: int) -> None:
         """Forget the commands up to that `Applier.applied_count`, which need no further check."""
-        self.changed_past = self.doubted = None
+        self.changed_past = self.awaiting_proof = self.doubted = None
         self._after = count
         self._unrecorded.clear()
 
@@ -198,7 +206,9 @@ class Failures:
         failure = Failure(number, action, type(error).__name__)
         self._unrecorded.append(failure)
         if len(self._unrecorded) > LIMIT:
-            self._after = self._unrecorded.popleft().number
+            oldest = self._unrecorded.popleft()
+            self._after = oldest.number
+            self._settle(oldest, None)
         self._skip_records_before(number)
         if self._ahead:
             self._judge(failure, self._ahead[0])
@@ -206,8 +216,21 @@ class Failures:
     def note_late(self, failure: Failure, *, is_replayed: bool) -> None:
         """Note that the latest failure is of a command whose caller may have its result already."""
         self._unproven = failure.number
-        if is_replayed and not (self._ahead and self._ahead[0].proves(failure)):
+        if not is_replayed or (self._ahead and self._ahead[0].proves(failure)):
+            return
+        if self._unrecorded:
+            self.awaiting_proof = failure
+        else:  # its protocol version has no records
             self.doubted = failure
+
+    def _settle(self, failure: Failure, record: FailureRecord | None) -> None:
+        """Decide about a replayed failure, by the one record that counts for it."""
+        if self.awaiting_proof is None:  # all replayed ones were before this one
+            return
+        if record is None or not record.proves(failure):
+            self.doubted = failure
+        if failure == self.awaiting_proof:
+            self.awaiting_proof = None
 
     def check(self, record: FailureRecord, replayed: int = 0) -> None:
         """Compare the failures with a record that the node has reached in the log.
@@ -219,6 +242,7 @@ class Failures:
             failure = self._unrecorded.popleft()
             revived.discard((failure.number, failure.action))
             self._judge(failure, record)
+            self._settle(failure, record)
         if revived:
             self.report(_revived_command(*min(revived)))
         self._after = max(self._after, record.end)

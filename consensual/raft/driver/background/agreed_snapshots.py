@@ -36,11 +36,12 @@ from consensual.raft.driver.background.agreement import (
 )
 from consensual.raft.driver.background.digest import compute_digest
 from consensual.raft.driver.background.snapshots import Snapshotter
-from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.background.verification import MARKER, Verifier
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import count_up_to
 from consensual.raft.errors import ConsensualError
+from consensual.raft.overview import Problem
 from consensual.raft.spool import DataReader
 
 ENTRY_TIMEOUT = 5.0
@@ -119,6 +120,8 @@ class AgreedSnapshots(Component):
         self._tasks: list[Task[None]] = []
         self._is_stopped = False
         self._has_warned = False  # that states differ, since the latest agreement
+        self._states_differ = False  # an attempt has found that, and nothing has compared since
+        self._logged_doubt = ''
         self.attempt: Attempt | None = None
         self.kept: Revision | None = None
         self.tried: Revision | None = None
@@ -158,7 +161,24 @@ class AgreedSnapshots(Component):
             return f'{omission}. If no state is lost by that, {BY_HAND}'
         if state.settings.snapshot_every > SNAPSHOT_EVERY:
             return f'has a snapshot_every above the default. To take one, {BY_HAND}'
-        doubted = self._applier.checksums.failures.doubted
+        if doubt := self._find_lasting_doubt():
+            return doubt
+        waiting = self._applier.checksums.failures.awaiting_proof
+        if waiting is not None and waiting.number > count_up_to(state.snapshot_index, state):
+            return f'waits for the leader to confirm that {waiting.action!r} had failed'
+        return ''
+
+    def _find_lasting_doubt(self) -> str:
+        """Return why the replay may have changed the past, if only an operator can tell."""
+        state = self._runtime.state
+        checksums = self._applier.checksums
+        index, action = checksums.changed_result
+        if index > state.snapshot_index:
+            return (
+                f'has applied {action!r} again with another result. If that command was edited by '
+                f'mistake, start the previous version. If the present state is right, {BY_HAND}'
+            )
+        doubted = checksums.failures.doubted
         if doubted is not None and doubted.number > count_up_to(state.snapshot_index, state):
             return (
                 f'has applied {doubted.action!r} with the index {doubted.number} again, which '
@@ -166,6 +186,26 @@ class AgreedSnapshots(Component):
                 f'cause, and restart. Otherwise {BY_HAND}'
             )
         return ''
+
+    def log_doubt(self) -> None:
+        """Warn once if a doubt about the replay is what prevents automatic snapshots."""
+        doubt = self._find_lasting_doubt()
+        if not doubt or doubt == self._logged_doubt:
+            return
+        if doubt == self.find_objection(is_automatic=True):
+            self._logged_doubt = doubt
+            self._runtime.logger.warning(
+                'there are no automatic agreed snapshots: %s %s', self._runtime.state.id, doubt
+            )
+
+    def inspect(self) -> list[Problem]:
+        """Return the problem 'state' if an attempt has found a difference."""
+        verification = self._reports.verification
+        is_named = verification is not None and verification.differing  # that has its own problem
+        if not self._states_differ or is_named:
+            return []
+        text = 'The states of the voters differ.'
+        return [Problem('state', text, 'For advice, run: consensual verify')]
 
     def explain(self) -> str | None:
         """Return `NodeStatus.no_agreed_snapshot`."""
@@ -193,6 +233,7 @@ class AgreedSnapshots(Component):
         if self.attempt is not None and self.attempt.agreement.voters != voters:
             self._fail('the voters have changed')
             self.tried = None
+            self._states_differ = False
         if self.on_change is not None:
             self.on_change()
 
@@ -200,15 +241,27 @@ class AgreedSnapshots(Component):
         """Begin an attempt, or count a voter's answer."""
         if self._is_stopped or self._applier.machine.protocol_version < AGREED_SNAPSHOTS:
             return
+        if not command.session and command.action == MARKER:
+            self._states_differ = False  # the node that verifies reports what holds now
         match read_marker(command):
             case Proposal() as proposal:
                 if self.attempt is None or self.attempt.agreement.is_replaced_by(proposal):
                     self._fail('another attempt has begun')
                     self._begin(proposal)
             case Answer() as answer if self.attempt is not None:
-                self.attempt.agreement.add(answer)
-                if not self.attempt.agreement.is_open:
-                    self.attempt.decided.set()
+                self._count(self.attempt, answer)
+
+    def _count(self, attempt: Attempt, answer: Answer) -> None:
+        agreement = attempt.agreement
+        if not agreement.is_open:
+            return
+        agreement.add(answer)
+        if agreement.digest:
+            self._states_differ = False
+        elif agreement.has_differed and not attempt.is_replayed:
+            self._states_differ = True
+        if agreement.digest or agreement.failure:
+            attempt.decided.set()
 
     def _fail(self, reason: str) -> None:
         if self.attempt is not None:
@@ -284,7 +337,8 @@ class AgreedSnapshots(Component):
             digest = await self._runtime.loop.run_in_executor(own_threads, _digest_of, capture)
         except StateTooLarge:
             self.size = SMALL_SIZE
-            return Candidate(None, failure=f'has a state above 512 KiB. To take one, {BY_HAND}')
+            text = 'has a state above 512 KiB, or a value that is slow to capture'
+            return Candidate(None, failure=f'{text}. To take one, {BY_HAND}')
         except Exception as error:  # noqa: BLE001 - the system may deny a thread or memory
             text = shorten(describe_error(error), 500)
             return Candidate(None, failure=f'cannot capture its state: {text}')
@@ -365,6 +419,7 @@ class AgreedSnapshots(Component):
     def _cancel(self, reason: str) -> None:
         self._fail(reason)
         self.attempt = self.kept = self.tried = None
+        self._states_differ = False
         for task in [*self._tasks]:
             task.cancel()
 

@@ -15,8 +15,9 @@ A node that finds itself named in the log, for example after a restart, is *susp
 nothing from its state until a comparison shows that a majority has the same one.
 """
 
-from asyncio import Future, Task, wait
+from asyncio import Future, Task, timeout_at, wait
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from math import inf
 
 from msgspec import Struct, json
@@ -140,11 +141,9 @@ class Divergence(Component):
         self._checksums.failures.expect(it for it in outcomes if isinstance(it, FailureRecord))
 
     def _check_if_late(self, failure: Failure) -> None:
-        """Mark a failure in a replay. An entry of an earlier term may be as old as a stored one."""
-        state = self._runtime.state
-        index = self._applier.applied_index + 1
-        is_replayed = index <= self._runtime.recovered_index
-        if is_replayed or not state.log.matches(index, state.current_term):
+        """Mark a failure that proves nothing, because its entry is older than this start."""
+        if self._runtime.is_applying_old_entry():
+            is_replayed = self._applier.applied_index < self._runtime.recovered_index
             self._checksums.failures.note_late(failure, is_replayed=is_replayed)
 
     def _trust(self) -> None:
@@ -231,6 +230,21 @@ class Divergence(Component):
             self._task = None
             checksums.is_watched = False
 
+    async def record_failures(self, deadline: float) -> None:
+        """Record the latest failures before a leader stops, within a heartbeat and that deadline.
+
+        After its restart it could not prove them, and the other members may have just restarted.
+        """
+        runtime = self._runtime
+        state = runtime.state
+        if self._applier.machine.hooks.find_omission is None:
+            return  # a doubt prevents only automatic snapshots, which this node does not take
+        if state.leader == state.id and self._checksums.failures.has_unrecorded:
+            deadline = min(deadline, runtime.loop.time() + state.settings.heartbeat)
+            with suppress(ConsensualError, TimeoutError):
+                async with timeout_at(deadline):
+                    await self._write_checksums()
+
     async def _write_checksums(self) -> None:
         """Add an entry that ends the current interval of the log, then one with its checksums."""
         checksums = self._checksums
@@ -248,12 +262,11 @@ class Divergence(Component):
             return self._handle_failures(interval)
         if interval is None:
             return self._checksums.end_interval(self._applier.applied_index + 1)
+        names = self._checksums.compare(interval)
+        if names and interval.end <= self._runtime.recovered_index:
+            self._checksums.changed_result = interval.end, names[0]
         now = self._runtime.loop.time()
-        differing = {
-            name
-            for name in self._checksums.compare(interval)
-            if now >= self._compared.get(name, now)
-        }
+        differing = {name for name in names if now >= self._compared.get(name, now)}
         if differing:
             self._suspects |= differing
             self._disputed = [*self._disputed[-INTERVALS_KEPT:], interval]

@@ -100,7 +100,10 @@ class SnapshotProposals:
                 await sleep(self._interval)
             is_served = state.leader != state.id and self._agreed.tried != tried
             is_replaying = self._runtime.applier.applied_index < self._runtime.recovered_index
-            if self._is_due and self._may_propose and not is_served and not is_replaying:
+            if is_replaying:
+                continue
+            self._agreed.log_doubt()
+            if self._is_due and self._may_propose and not is_served:
                 with suppress(ConsensualError):  # try again after the next interval
                     await self._propose()
 
@@ -115,6 +118,7 @@ class SnapshotProposals:
         """Try to agree on a snapshot until that time of the event loop."""
         state = self._runtime.state
         ends_with_process = not state.settings.has_files and len(state.configuration.members) == 1
+        self._agreed.log_doubt()
         if self._may_propose and not ends_with_process:
             with suppress(ConsensualError, TimeoutError):
                 async with timeout_at(deadline):

@@ -7,10 +7,13 @@ the member that lacks it; see `command_check`.
 
 from asyncio import Task
 from logging import INFO, WARNING
+from math import inf
 
 from consensual._host.scheduling import Timer
 from consensual.raft.built_in import AT_LEASE_END
 from consensual.raft.core.events import MemberProgram, ProgramsReported
+from consensual.raft.core.joint import is_between_changes
+from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_version, describe
 from consensual.raft.core.versions import Program, has_all, smallest
@@ -25,6 +28,10 @@ from consensual.raft.validation import VERIFICATION_TIMEOUT, id_of
 
 INTERVAL = 1.0
 """Seconds between two requests to the members."""
+
+FIRST_PAUSE = 10.0
+LONGEST_PAUSE = 3600.0
+"""Seconds between comparisons of the states that lead to no activation. The pause doubles."""
 
 
 class Upgrades(Component):
@@ -46,6 +53,8 @@ class Upgrades(Component):
         self._checked: ConfigurationEntry | None = None  # the one for which `_is_ahead` holds
         self._is_ahead = False  # this node's version has something that is not active
         self._missing: frozenset[str] = frozenset()  # the commands of the last warning
+        self._compare_at = -inf  # no comparison before this time of the event loop
+        self._pause = FIRST_PAUSE
 
     def before_step(self) -> None:
         """Poll the members every second, while this node leads or a call waits for the replies."""
@@ -58,7 +67,9 @@ class Upgrades(Component):
             self._warn_of_missing_commands(active)
         if not self._is_ahead or self._polling is not None or self._timer.time is not None:
             return
-        if state.leader == state.id or self._member_reports.is_awaited:
+        # Before its first commit, a leader would ignore the reports, and lose an `INTERVAL`.
+        can_activate = isinstance(state.role, Leader) and is_between_changes(state, state.role)
+        if can_activate or self._member_reports.is_awaited:
             self._polling = self._runtime.loop.create_task(self._poll())
             self._polling.add_done_callback(self._end)
 
@@ -91,17 +102,28 @@ class Upgrades(Component):
         active = state.latest_configuration.change.program
         chosen = choose_version(active, versions.values(), None) if versions else None
         is_new_protocol = chosen is not None and chosen.release > (active.release if active else 1)
-        if is_new_protocol and state.leader == state.id and not await self._has_equal_replicas():
+        if is_new_protocol and state.leader == state.id and not await self._has_equal_states():
             return
         self._runtime.add_event(ProgramsReported(index, versions))
 
-    async def _has_equal_replicas(self) -> bool:
-        """Return whether all replicas are equal, so that a protocol version can be activated.
+    async def _has_equal_states(self) -> bool:
+        """Return whether all states are equal, so that a protocol version can be activated.
 
         An activation cannot be undone, and a difference found after it would be harder to explain.
         """
         if not self._runtime.applier.machine.can_snapshot:
             return True
+        role = self._runtime.state.role
+        if isinstance(role, Leader) and role.upgrade is not None:
+            return True  # the operator's `upgrade` has just compared them
+        # A comparison pauses all members, and the core activates nothing while one is silent.
+        if any(report.error for report in self._member_reports.latest.values()):
+            return False
+        now = self._runtime.loop.time()
+        if now < self._compare_at:
+            return False
+        self._compare_at = now + self._pause
+        self._pause = min(2 * self._pause, LONGEST_PAUSE)
         try:
             return not (await self._verifier.verify(VERIFICATION_TIMEOUT)).differing
         except ConsensualError as error:

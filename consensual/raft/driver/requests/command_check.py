@@ -2,9 +2,15 @@
 
 A command must not enter the log before the versions of all members have it: a member without it
 would stop. The log records what all of them have: the *active version*; see `core.versions`.
+
+A node that starts does not know that version, and may be the last one that an activation waits
+for. The activation would reset what its first commands write to a new attribute. So it sends no
+command until it knows a commit of the leader's term. If all members then report an addition or a
+flag, it also waits for the activation.
 """
 
 from consensual._host.logs import describe_error
+from consensual._host.scheduling import Timer
 from consensual._host.signals import is_from_signal_handler
 from consensual.raft.core.events import MemberProgram
 from consensual.raft.core.state import ConfigurationEntry
@@ -15,6 +21,7 @@ from consensual.raft.core.versions import (
     has_all,
     protocol_version_of,
 )
+from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, InvalidParameters, NotInUse, TooLarge
@@ -23,6 +30,11 @@ from consensual.raft.schema import compatibility
 COMPLETED_LIMIT = 7 << 19
 """Bytes up to which defaults may enlarge a command. An entry that fits into no message of the
 transport would block the log."""
+
+START_WAIT = 2.0
+"""Seconds for which a start waits for an activation, once the node knows a commit.
+
+The leader may not reach all members that this node reaches, so the activation may never come."""
 
 
 def refusal_of(action: str, error: BaseException) -> ConsensualError:
@@ -41,8 +53,11 @@ def refusal_of(action: str, error: BaseException) -> ConsensualError:
     return refusal
 
 
-class CommandCheck:
-    """Adapts commands to the active version, or rejects them, from a node's start to its stop."""
+class CommandCheck(Component):
+    """Adapts commands to the active version, or rejects them, from a node's start to its stop.
+
+    is_starting: no command may be sent yet. Once False, it stays so: a failover does not wait.
+    """
 
     def __init__(self, runtime: RaftRuntime, reports: MemberReports) -> None:
         self._runtime = runtime
@@ -50,14 +65,59 @@ class CommandCheck:
         self._handlers = runtime.applier.handlers
         self._configuration: ConfigurationEntry | None = None  # for which `_unchanged` holds
         self._unchanged = frozenset[str](), frozenset[str]()
+        self.is_starting = True
+        self._start_rounds: int | None = None  # `rounds` when the wait for an activation began
+        self._start_timer = Timer(runtime.loop, self._end_start)
+
+    def before_step(self) -> None:
+        """End the start, unless the active version is unknown or about to change."""
+        if not self.is_starting:
+            return
+        runtime = self._runtime
+        if not runtime.state.is_open or not runtime.has_current_commit:
+            return
+        if not self._may_activate():
+            self._end_start()
+            return
+        if self._start_rounds is None:
+            self._start_rounds = self.rounds
+            self._start_timer.set(runtime.loop.time() + START_WAIT)
+        self.request_reports()
+
+    def _may_activate(self) -> bool:
+        """Return whether this node has something inactive, and no member is known to hold it up."""
+        settings = self._runtime.settings
+        active = self._runtime.state.committed_configuration.change.program
+        own = MemberProgram(settings.program, is_held=settings.is_held)
+        if choose_version(active, [own], None) is None:
+            return False
+        has_reports = self._start_rounds is not None and self.rounds > self._start_rounds
+        return not has_reports or self.is_coming()
+
+    def _end_start(self) -> None:
+        self.is_starting = False
+        self._start_timer.set(None)
+        self._runtime.schedule()
+
+    def index_advanced(self) -> None:
+        """Look at a new commit now. The next turn may be a heartbeat away."""
+        if self.is_starting:
+            self._runtime.schedule()
+
+    def handle_stop(self, _error: ConsensualError) -> None:
+        """Wait no longer, because the node stops."""
+        self._start_timer.set(None)
 
     @property
     def unchanged(self) -> tuple[frozenset[str], frozenset[str]]:
-        """The commands that `fit` leaves as they are: always, and if they have all defaults."""
+        """The commands that `fit` leaves as they are: always, and if they have all defaults.
+
+        There are none while `is_starting`, so that the fast path need not test that.
+        """
         # The latest configuration may be rolled back, and then a command would reach members that
         # do not understand it.
         committed = self._runtime.state.committed_configuration
-        if committed is not self._configuration:
+        if committed is not self._configuration and not self.is_starting:
             self._configuration = committed
             names = self._find_unchanged(committed.change.program) if committed.index else ()
             plain = (name for name in names if self._handlers[name].complete is None)
@@ -96,7 +156,7 @@ class CommandCheck:
         committed = self._runtime.state.committed_configuration
         used = committed.change.program
         handler = self._handlers.get(action)
-        if handler is None:  # such as the marker of `verification`, which is not applied
+        if handler is None:
             return text
         if used is not None and handler.complete is not None:
             text = handler.complete(text)  # adds the defaults, or each node would compute its own
@@ -136,6 +196,8 @@ class CommandCheck:
         state = self._runtime.state
         leader = self._runtime.find_leader()
         if self._reports.rounds <= since or leader is None or leader not in self._reports.latest:
+            return False
+        if not self._runtime.has_current_commit:  # then even the leader's commit index may be old
             return False
         report = self._reports.latest[leader]
         return not report.error and state.commit_index >= report.status['commit_index']

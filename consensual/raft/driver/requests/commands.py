@@ -103,6 +103,8 @@ class CommandSender(LeaderRequests[AnyCommandCall]):
         Without such a form, returns the error, or None if the call has to wait: this node may not
         know the latest active version (`core.versions`), or an upgrade is imminent.
         """
+        if self._check.is_starting:
+            return None
         try:
             return self._check.fit(action, text)
         except NotInUse as missing:
@@ -127,6 +129,12 @@ class CommandSender(LeaderRequests[AnyCommandCall]):
             return NoLeader(
                 f'{call.action!r} was not applied: no leader was found within {call.timeout:g} s; '
                 f'{CHECK_MAJORITY}'
+            )
+        if self._check.is_starting:
+            return Overloaded(
+                f'{call.action!r} timed out after {call.timeout:g} s: this node has just started, '
+                'and waits for the latest entries or for the activation of its version; the '
+                'command was not applied, retry later'
             )
         self._workload.count_refusal()
         reason = 'this node is overloaded or behind the leader'
@@ -327,7 +335,17 @@ class CommandRequests(CommandSender[PendingCommand]):
                 self._is_draining = self._work >= WINDOW
             self._unsent.append(call)
         if unfit:
-            self._backlog.put_back(call for call in unfit if not call.future.done())
+            self._put_back([call for call in unfit if not call.future.done()])
+
+    def _put_back(self, calls: list[PendingCommand]) -> None:
+        """Keep calls that cannot be sent yet. During a start, their session is opened meanwhile.
+
+        The leader reports the commit of that entry at once, and not with its next heartbeat.
+        """
+        if self._check.is_starting and self._session is None:
+            self._awaiting_session.update((call, None) for call in calls if call.key is None)
+            calls = [call for call in calls if call.key is not None]
+        self._backlog.put_back(calls)
 
     def _take_from_backlog(self, delay: float) -> Iterable[PendingCommand]:
         if calls := self._backlog.take_all(partial(self._all_fit, delay)):
@@ -384,7 +402,8 @@ class CommandRequests(CommandSender[PendingCommand]):
 
     def _fit_call(self, call: PendingCommand) -> str | None:
         """Return the parameters from `_fit`; None if the call has failed, or has to wait."""
-        if isinstance(call.payload, OpenSession):
+        is_marker = isinstance(call.payload, Command) and not call.payload.session
+        if is_marker or isinstance(call.payload, OpenSession):  # no handler runs for these
             return call.text
         fitted = self._fit(call, call.action, call.text)
         if isinstance(fitted, ConsensualError):

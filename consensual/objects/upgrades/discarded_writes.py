@@ -1,0 +1,105 @@
+"""Warns when commands have written to an attribute or a field that is not active yet.
+
+Members with the previous version lack these writes. So snapshots leave them out, and the activation
+resets them; see `active_schema`. A start waits for the activation, but not while a voter is away,
+with `hold`, or in a rolling deployment.
+
+A replay writes there, too: it runs old calls with the new code. No caller expects these values. So
+only what has changed since the replay gets a warning.
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from consensual.objects.attributes import Attributes
+from consensual.objects.codec.rules import Rules
+from consensual.objects.decimal_context import Runner
+from consensual.objects.upgrades.active_schema import ActiveSchema, OnDiscard
+from consensual.raft.schema.downgrade import encode_sorted
+
+logger = logging.getLogger('consensual')
+
+
+class DiscardedWrites:
+    """Compares what a downgrade leaves out with what the replay had written.
+
+    A large attribute is not read after the replay, because that would block the event loop. Any
+    inactive value in it then counts as a later write.
+    """
+
+    def __init__(self, components: Mapping[str, Attributes]) -> None:
+        self._components = components
+        self._is_replaying: Callable[[], bool] = lambda: True
+        self._has_new_commands = False
+        # As the replay has left them: new attributes by prefix and name, and values of new fields.
+        self._attributes: dict[tuple[str, str], bytes | None] = {}
+        self._fields = Counter[tuple[str, str, bytes]]()
+        self._reported: set[str] = set()
+
+    def start(self, is_replaying: Callable[[], bool]) -> None:
+        """See `MachineHooks.start`."""
+        self._is_replaying = is_replaying
+
+    def forget(self) -> None:
+        """Begin anew, because the state is reset or replaced."""
+        self._has_new_commands = False
+        self._attributes = {}
+        self._fields = Counter()
+
+    def watch(self, run_command: Runner, schema: ActiveSchema, rules: Rules) -> Runner:
+        """Return `run_command` with a look at the state before the first command after a replay."""
+
+        def run_watched(run: Callable[[Any], Any], arguments: Any) -> Any:
+            if not self._has_new_commands and not self._is_replaying():
+                self._has_new_commands = True
+                # An error would become the outcome of the command, and only on this node.
+                with suppress(Exception):
+                    self._remember(schema, rules)
+            return run_command(run, arguments)
+
+        return run_watched
+
+    def _remember(self, schema: ActiveSchema, rules: Rules) -> None:
+        def count(attribute: str, field: str, value: object) -> None:
+            self._fields[attribute, field, encode_sorted(value)] += 1
+
+        for prefix, name, downgrade in schema.find_changes(schema.own, count):
+            text = self._components[prefix].describe_if_small(name, rules)
+            if downgrade is None:
+                self._attributes[prefix, name] = text
+            elif text is not None:
+                downgrade(msgspec.json.decode(text))
+
+    def check(self, rules: Rules) -> OnDiscard | None:
+        """Warn of the new attributes. Return what one downgrade of the state calls for fields."""
+        if not self._has_new_commands:
+            return None
+        for (prefix, name), replayed in self._attributes.items():
+            text = self._components[prefix].describe_if_small(name, rules)
+            if text is None or text != replayed:
+                self._warn(f'the attribute {prefix + name!r}')
+        unmatched = self._fields.copy()
+
+        def check_field(attribute: str, field: str, value: object) -> None:
+            key = attribute, field, encode_sorted(value)
+            if unmatched[key]:
+                unmatched[key] -= 1
+            else:
+                self._warn(f'the field {field!r} in {attribute!r}')
+
+        return check_field
+
+    def _warn(self, name: str) -> None:
+        if name not in self._reported:
+            self._reported.add(name)
+            logger.warning(
+                'what commands write to %s before its activation is discarded, because other '
+                'members may lack it. Let an existing command write to it only behind a flag in '
+                '`changes`; see "Add something" in the manual',
+                name,
+            )
