@@ -44,7 +44,10 @@ REPLAYS = (
         Edit(CHECK, 'if not self._may_activate():', 'if True:'),
         'a start waits for an activation that is due (docs/design.md §4)',
         0,
-        killed_by=(START_TEST, 'test_first_calls_write_to_a_new_attribute_after_its_activation'),
+        killed_by=(
+            START_TEST,
+            'test_last_node_of_a_deployment_waits_for_the_next_poll_of_the_leader',
+        ),
     ),
     Mutant(
         'first_call_is_judged_before_a_commit',

@@ -78,6 +78,20 @@ def test_first_calls_write_to_a_new_attribute_after_its_activation(nodes, caplog
         assert warnings_in(caplog) == []
 
 
+def test_last_node_of_a_deployment_waits_for_the_next_poll_of_the_leader():
+    with running(shop(), write_time=0.02) as simulation:
+        *others, last = simulation
+        stop_all(simulation)
+        for node in others:
+            node.restart_with(shop('attribute'))
+        assert simulation.run_until(lambda: simulation.leader is not None)
+        simulation.run(0.2)
+        last.restart_with(shop('attribute'))
+        last.call(last.machine.sell()).result()
+        simulation.run(3)
+        assert [node.machine.sold for node in simulation] == [1, 1, 1]
+
+
 def test_first_call_runs_with_a_new_flag():
     with running(bank(), write_time=0.02) as simulation:
         restart_all(simulation, bank(), changes=['dear'])

@@ -140,7 +140,8 @@ class Year:
         return kind
 
     def deploy_with_faults(self):
-        faults = draw_schedule(self.random, self.simulation.names, 6)
+        names = self.simulation.names
+        faults = draw_schedule(self.random, names, 6) if names[1:] else []  # a lone node is killed
         faults = [it for it in faults if not any(kind in repr(it) for kind in MEMBERSHIP_FAULTS)]
         schedule_faults(self.simulation, faults)
         for node in self.random.sample(self.nodes, len(self.nodes)):
