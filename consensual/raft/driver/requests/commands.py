@@ -140,6 +140,8 @@ class CommandSender(LeaderRequests[AnyCommandCall]):
         reason = 'this node is overloaded or behind the leader'
         if self._workload.is_log_full:
             reason = 'the log is full, because a disk, a snapshot or a handler is slow'
+        elif unreachable := self._runtime.explain_unreachable_leader():
+            reason = unreachable
         return Overloaded(
             f'{call.action!r} timed out after {call.timeout:g} s: {reason}; the command was not '
             'applied, retry later'

@@ -12,7 +12,7 @@ from consensual import Cluster, http
 from consensual.collections import Counter
 from consensual.raft import Node
 from consensual.raft.communication import Receiver, Sender
-from consensual.raft.errors import LeadershipLost, NotMember
+from consensual.raft.errors import LeadershipLost, NotMember, Overloaded
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
 from tests.unit.objects.clusters import PEERS, three_nodes
@@ -64,13 +64,15 @@ async def test_detached_node_is_attached_again_after_a_reset(voter: bool) -> Non
 
 
 @pytest.mark.parametrize('is_silent', [False, True])
-async def test_read_names_the_missing_receiver_of_the_leader(is_silent: bool) -> None:
+async def test_follower_names_the_missing_receiver_of_the_leader(is_silent: bool) -> None:
     network: dict[str, Any] = {'a': Silent()} if is_silent else {}
     async with two_nodes(network) as (a, b):
         with pytest.raises(LeadershipLost, match=r'leader a failed.*its receiver'):
             await b.ensure_linearizable(timeout=2)
+        with pytest.raises(Overloaded, match=r'leader a failed.*its receiver'):
+            await b.execute('count', 'hello', timeout=2)
         network['a'] = a
-        await b.ensure_linearizable()
+        assert await b.execute('count', 'hello') == 5
 
 
 @pytest.mark.parametrize('is_erased', [False, True])
