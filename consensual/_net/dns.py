@@ -14,7 +14,6 @@ from ipaddress import ip_address
 from os import getpid
 from typing import Any
 
-from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from consensual._host.threads import own_threads
@@ -76,28 +75,3 @@ def peers_in_dns(name: str, own: URL) -> Callable[[], Awaitable[list[URL]]]:
         return [own.with_host(address[0]) for found, *_, address in addresses if found == family]
 
     return find
-
-
-class Resolver(AbstractResolver):
-    """Lets an `aiohttp.ClientSession` use `find_addresses`."""
-
-    async def resolve(
-        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
-    ) -> list[ResolveResult]:
-        """Return the TCP addresses of a host. Raises `OSError`."""
-        return [
-            ResolveResult(
-                hostname=host,
-                # A link-local IPv6 address is only valid together with its network interface.
-                host=f'{address[0]}%{address[3]}' if any(address[3:]) else address[0],
-                port=port,
-                family=found,
-                proto=protocol,
-                flags=socket.AI_NUMERICHOST,
-            )
-            for found, _, protocol, _, address in await find_addresses(host, port)
-            if family in (found, socket.AF_UNSPEC)
-        ]
-
-    async def close(self) -> None:
-        """Do nothing."""

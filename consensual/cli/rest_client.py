@@ -106,7 +106,7 @@ class RestClient:
     async def __aenter__(self) -> Self:
         import aiohttp  # noqa: PLC0415 - optional
 
-        from consensual._net.dns import Resolver  # noqa: PLC0415 - needs aiohttp
+        from consensual._net.resolver import Resolver  # noqa: PLC0415 - needs aiohttp
 
         async def send_once(request: Any, send: Any) -> Any:
             """Prevent aiohttp from repeating a DELETE after a lost connection.

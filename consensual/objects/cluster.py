@@ -510,7 +510,7 @@ def _directory(data: str | Path) -> Path:
 
 
 def _peers_in_dns(name: str, url: URL) -> Callable[[], Awaitable[list[URL]]]:
-    from consensual._net.dns import peers_in_dns  # noqa: PLC0415 - needs aiohttp
+    from consensual._net.dns import peers_in_dns  # noqa: PLC0415 - see above
 
     return peers_in_dns(name, url)
 

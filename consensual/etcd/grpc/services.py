@@ -18,7 +18,7 @@ from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector
 from yarl import URL
 
 from consensual import raft
-from consensual._net.dns import Resolver
+from consensual._net.resolver import Resolver
 from consensual.etcd import EtcdApi
 from consensual.etcd.errors import EtcdError
 from consensual.etcd.streams import Send

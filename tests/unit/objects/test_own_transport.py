@@ -13,6 +13,7 @@ from consensual.collections import Counter
 from consensual.raft.communication import Receiver, Sender
 from consensual.raft.errors import InvalidAddress, InvalidParameters
 from tests.support.marks import in_virtual_time
+from tests.unit.objects.clusters import output_of
 
 URL = 'own://a'
 
@@ -78,3 +79,19 @@ def test_invalid_option_is_refused(kind: Any, name: str, value: Any, message: st
 def test_unknown_scheme_points_to_a_transport() -> None:
     with pytest.raises(InvalidAddress, match='sender= and receiver='):
         Cluster(URL, peers=[URL], data=None)
+
+
+@pytest.mark.more
+def test_peers_from_dns_need_no_aiohttp() -> None:
+    program = """
+import sys
+sys.modules['aiohttp'] = None
+from consensual import BlockingCluster
+from consensual.raft.communication import Receiver, Sender
+with BlockingCluster(
+    'own://127.0.0.1:7', peers_dns='127.0.0.1', expect=1, data=None,
+    sender=Sender([], {}), receiver=lambda node: Receiver(node, {}),
+) as cluster:
+    print(cluster.node.status.role)
+"""
+    assert output_of(program) == 'leader\n'
