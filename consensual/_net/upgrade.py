@@ -18,19 +18,20 @@ from email.message import Message
 from functools import cache
 from http.client import HTTPException, parse_headers
 from io import BytesIO
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 from aiohappyeyeballs import start_connection  # aiohttp depends on it
-from aiohttp import web
 from yarl import URL
 
 from consensual._host.fork import close_in_children
 from consensual._net.dns import find_addresses
 from consensual._net.errors import InvalidResponse, NoResponse
 from consensual._net.framing import Connection
-from consensual._net.messages import access_denied
 from consensual.tls import client_context
+
+if TYPE_CHECKING:
+    from aiohttp import web
 
 PROTOCOL = 'consensual/1'
 """The version of the framing, as the header `Upgrade` names it. Messages have their own versions.
@@ -47,8 +48,12 @@ BODY_LIMIT = 1 << 16
 """Bytes of a response's body that are read at most. Only an error text in it is used."""
 
 
-def check_upgrade(request: web.BaseRequest) -> None:
+def check_upgrade(request: 'web.BaseRequest') -> None:
     """Raise `HTTPException` if a request does not request a connection of this version."""
+    from aiohttp import web  # noqa: PLC0415 - a client loads no web server
+
+    from consensual._net.messages import access_denied  # noqa: PLC0415 - imports it, too
+
     other = request.headers.get('Upgrade', '')
     if PROTOCOL not in map(str.strip, other.split(',')):
         text = (
@@ -65,12 +70,14 @@ def check_upgrade(request: web.BaseRequest) -> None:
 
 
 async def serve_connection(
-    request: web.Request, connection: Connection, headers: Mapping[str, str]
-) -> web.Response:
+    request: 'web.Request', connection: Connection, headers: Mapping[str, str]
+) -> 'web.Response':
     """Accept a request to upgrade, and return when the connection has ended.
 
     headers: are added to the response.
     """
+    from aiohttp import web  # noqa: PLC0415 - a client loads no web server
+
     transport = request.transport
     http_protocol = request.protocol
     if transport is None or transport.is_closing():

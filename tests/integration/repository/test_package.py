@@ -8,6 +8,9 @@ from types import ModuleType
 import pytest
 
 import consensual.raft
+from consensual.collections import Counter
+from consensual.testing.free_ports import free_url
+from tests.unit.objects.clusters import output_of
 
 
 def test_public_names_are_importable_from_raft() -> None:
@@ -68,6 +71,17 @@ def test_public_names_of_packages_can_be_imported() -> None:
             assert name in dir(module)
             is_module = isinstance(getattr(module, name), ModuleType)
             assert is_module is (name in {'communication', 'errors', 'plain'}), name
+
+
+def test_client_makes_a_call_without_loading_a_web_server() -> None:
+    program = (
+        'import sys, consensual.collections\n'
+        'with consensual.BlockingClient([sys.argv[1]], timeout=60) as client:\n'
+        '    print(client.object(consensual.collections.Counter).add(1), "aiohttp" in sys.modules)'
+    )
+    url = free_url()
+    with consensual.BlockingCluster(url, peers=[url], state=Counter(), data=None):
+        assert output_of(program, url) == '1 False\n'
 
 
 def test_raft_needs_only_its_two_dependencies() -> None:
