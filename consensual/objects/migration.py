@@ -38,6 +38,7 @@ from consensual.raft.chunks import join
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.schedule.state import Schedule
 from consensual.raft.schema.types import MARKS
+from consensual.raft.unawaited import refuse_coroutine
 
 logger = logging.getLogger('consensual')
 
@@ -238,7 +239,7 @@ def _run_hooks(machine: ObjectMachine, timers: list[StoredTimer]) -> None:
         ]
         for hook in part.find_marked(AFTER_MIGRATION):
             try:
-                hook(part.instance, own)
+                refuse_coroutine(hook(part.instance, own), hook.__name__)
             except ValueError as error:
                 raise ValueError(f'{_place_of(part.prefix)}: {error}') from error
 

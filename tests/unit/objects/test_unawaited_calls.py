@@ -9,7 +9,16 @@ from typing import Any
 
 import pytest
 
-from consensual import InvalidParameters, command, direct, metrics, query, with_timeout
+from consensual import (
+    ConsensualError,
+    InvalidParameters,
+    after_migration,
+    command,
+    direct,
+    metrics,
+    query,
+    with_timeout,
+)
 from consensual.collections import Counter, Set
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import CommandHandler
@@ -18,6 +27,7 @@ from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
 from consensual.testing import Simulation
 from tests.support.cluster import make_nodes, urls_of
 from tests.unit.objects.clusters import blocking_node, one_node
+from tests.unit.objects.migrating import back_up, migrate
 
 ADVICE = r'write direct\(….contains\)'
 
@@ -207,3 +217,31 @@ async def test_async_method_of_a_machine_or_observer_gets_a_warning(caplog: Any)
         '`reset` of the state machine',
         '`written` of an observer',
     ]
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_node_does_not_go_on_after_an_async_restore() -> None:
+    machine = SimpleNamespace(processors={}, reset=list, snapshot=list, restore=refuse)
+    (old,) = make_nodes(urls_of('a'), state_machine=machine)
+    await old.solo()
+    backup = await old.operations.back_up()
+    await old.stop()
+    (new,) = make_nodes(urls_of('b'), state_machine=machine)
+    with pytest.raises(ConsensualError, match='has returned a coroutine'):
+        await new.operations.restore(backup)
+    await new.stop()
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_migration_fails_if_a_hook_returns_a_coroutine(tmp_path: Any) -> None:
+    class Checked(Counter):
+        @after_migration
+        def check(self, _: object) -> object:
+            return refuse()
+
+    async with one_node(Counter()) as cluster:
+        await back_up(cluster, tmp_path)
+    with pytest.raises(ValueError, match='check has returned a coroutine'):
+        migrate(tmp_path, Checked())

@@ -36,6 +36,7 @@ from consensual.raft.interfaces import (
     is_unshared,
 )
 from consensual.raft.spool import DataReader
+from consensual.raft.unawaited import refuse_coroutine
 
 
 class GuardedMachine:
@@ -124,7 +125,9 @@ class GuardedMachine:
         if not isinstance(machine, RestoresInSteps) or _replaces_only(
             type(machine), 'restore', 'restore_in_steps'
         ):
-            return machine.restore(state)
+            restore: Callable[[Any], object] = machine.restore
+            refuse_coroutine(restore(state), 'restore()')
+            return
         try:
             yield from machine.restore_in_steps(state)
         except GeneratorExit:  # this node stops, or there is a newer snapshot
