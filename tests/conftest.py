@@ -81,6 +81,6 @@ def killed_at_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     async def skip(*_: object) -> None:
         pass
 
-    module = 'consensual.raft.driver.background.snapshot_proposals'
+    module = 'consensual.raft.driver.checks.snapshot_proposals'
     monkeypatch.setattr(f'{module}.SnapshotProposals.before_stop', skip)
     monkeypatch.setattr(f'{module}.SHORTEST_INTERVAL', 3600.0)  # also on a slow machine

@@ -330,7 +330,7 @@ class Comparison:
             )
 
     def _compare(self, value: Any, copy: Any) -> None:
-        kind: type = type(value)
+        kind = type(value)
         if kind is not type(copy):
             raise self._difference(value, copy)
         if value is copy and self._allows_shared and not _is_constant(kind):
@@ -346,7 +346,7 @@ class Comparison:
             if (value, value.tzinfo, value.fold) != (copy, copy.tzinfo, copy.fold):
                 raise self._difference(value, copy)
         else:
-            if _hides_contents(kind) and _may_lack_contents(value, copy):
+            if _may_lack_contents(value, copy):
                 self._on_omission(f'the {kind.__name__} that a hook has set in {self._name}')
             self.check_owners(self._name, [value])
             self._compare_contents(value, copy)
@@ -389,7 +389,10 @@ def _hides_contents(kind: Any) -> bool:
 
 
 def _may_lack_contents(value: object, copy: Any) -> bool:
-    """Return whether the copy of an object that hides its contents may have other ones."""
+    """Return whether the copy of an object may differ from it in hidden contents."""
+    kind: Any = type(value)
+    if not _hides_contents(kind):
+        return False
     if isinstance(value, bytearray):  # a stored field can have this type, too
         return bool(value != copy)
     if isinstance(value, MutableSequence):  # a `threading.Condition` has an empty deque

@@ -48,7 +48,7 @@ def pack(
     expected = None
     for payload in payloads:
         # A command in session 0 is a marker, which is never applied; see
-        # `driver.background.verification`.
+        # `driver.checks.verification`.
         if type(payload) is not Command or not payload.session:
             groups.append(payload)
             expected = None

@@ -5,7 +5,7 @@ The log is kept in memory. See `durability` for what is written to the storage.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, TypeGuard
 
 from msgspec import Meta, Struct, json
 
@@ -18,6 +18,11 @@ ENTRY_OVERHEAD = 64
 
 BATCH_MARK = '*'
 """The first character of the parameters of a batch; see `command_batches`."""
+
+MARKER_SESSION = 0
+"""A *marker* is stored as a command of this session, which never exists.
+
+So no member calls a handler for it, not even one of a release that does not know that marker."""
 
 DOWNTIME = '@consensual.downtime'
 """The name of a marker that takes the place of a `NoOp`; see `replication.append_no_op`."""
@@ -139,6 +144,11 @@ def payload_size(payload: Payload) -> int:
         return ENTRY_OVERHEAD + len(payload.action) + text_size(payload.parameters)
     # The other payloads are rare, so it does not matter that encoding them takes longer.
     return ENTRY_OVERHEAD + len(json.encode(payload))
+
+
+def is_marker(payload: object) -> TypeGuard[Command]:
+    """Return whether the content of an entry is a marker; see `MARKER_SESSION`."""
+    return type(payload) is Command and payload.session == MARKER_SESSION
 
 
 def payload_count(payload: Payload) -> int:

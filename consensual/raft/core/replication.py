@@ -10,7 +10,7 @@ from math import inf
 from consensual.raft.core import backpressure, departure, terms
 from consensual.raft.core.configuration import Member, VoterGroups
 from consensual.raft.core.events import RequestId
-from consensual.raft.core.log import DOWNTIME, Command, Entry, Log, NoOp, Payload
+from consensual.raft.core.log import DOWNTIME, MARKER_SESSION, Command, Entry, Log, NoOp, Payload
 from consensual.raft.core.messages import (
     Accepted,
     AppendEntries,
@@ -82,7 +82,7 @@ def append_no_op(state: State) -> None:
     latest = max(state.led_until, state.log.time_at(state.log.last_index))
     downtime = round(cluster_time(state) - latest, 3)
     if state.release >= LEASES and downtime > 0:
-        return append_as_leader(state, [Command(0, 0, 0, DOWNTIME, str(downtime))])
+        return append_as_leader(state, [Command(MARKER_SESSION, 0, 0, DOWNTIME, str(downtime))])
     return append_as_leader(state, [NoOp()])
 
 

@@ -22,16 +22,16 @@ from typing import Any
 
 from consensual._host.owning_loop import OwningLoop, wrong_loop_error
 from consensual.raft.core.state import State
-from consensual.raft.driver.background.agreed_snapshots import AgreedSnapshots
 from consensual.raft.driver.background.backlog import BacklogReporter
-from consensual.raft.driver.background.divergence import Divergence
 from consensual.raft.driver.background.expiry import ExpiryRequests
 from consensual.raft.driver.background.joining import Joining
 from consensual.raft.driver.background.results import RetainedResults
-from consensual.raft.driver.background.snapshot_proposals import SnapshotProposals
 from consensual.raft.driver.background.snapshots import Snapshotter
 from consensual.raft.driver.background.upgrades import Upgrades
-from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.checks.agreed_snapshots import AgreedSnapshots
+from consensual.raft.driver.checks.divergence import Divergence
+from consensual.raft.driver.checks.snapshot_proposals import SnapshotProposals
+from consensual.raft.driver.checks.verification import Verifier
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.requests.command_check import CommandCheck
 from consensual.raft.driver.requests.commands import CommandRequests
@@ -64,11 +64,11 @@ class Run:
         self.snapshotter = Snapshotter(runtime)
         self.backlog_reporter = BacklogReporter(runtime)
         self.verifier = Verifier(runtime, commands, reports)
-        self.divergence = Divergence(runtime, reports, self.verifier, self.snapshotter)
-        self.upgrades = Upgrades(runtime, reports, self.verifier, self.membership_requests)
-        self.agreed_snapshots = AgreedSnapshots(runtime, reports, self.verifier, self.snapshotter)
+        self.divergence = Divergence(runtime, reports, commands, self.verifier, self.snapshotter)
+        self.upgrades = Upgrades(runtime, reports, self.verifier.verify, self.membership_requests)
+        self.agreed_snapshots = AgreedSnapshots(runtime, reports, commands, self.snapshotter)
         self.snapshot_proposals = SnapshotProposals(
-            runtime, self.agreed_snapshots, reports, self.verifier, self.read_requests
+            runtime, self.agreed_snapshots, reports, commands, self.read_requests
         )
         reports.explain_no_agreed_snapshot = self.agreed_snapshots.explain
         runtime.make_report = reports.encode

@@ -2,8 +2,8 @@
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-DIVERGENCE = 'driver/background/divergence.py'
-AGREED = 'driver/background/agreed_snapshots.py'
+DIVERGENCE = 'driver/checks/divergence.py'
+AGREED = 'driver/checks/agreed_snapshots.py'
 AGREED_TEST = 'tests/unit/objects/test_agreed_snapshots.py'
 CHECK = 'driver/requests/command_check.py'
 START_TEST = 'tests/unit/objects/test_starts.py'

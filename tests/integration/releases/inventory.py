@@ -24,11 +24,11 @@ from consensual.machines.kv import store
 from consensual.machines.kv.transactions import Transaction
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.core import command_batches, messages
-from consensual.raft.core.log import Entry
+from consensual.raft.core.log import DOWNTIME, Entry
 from consensual.raft.driver.apply.failures import FailureRecord
 from consensual.raft.driver.apply.snapshot_codec import StoredSession
-from consensual.raft.driver.background import agreement
-from consensual.raft.driver.background.verification import MARKER
+from consensual.raft.driver.checks import agreement, divergence
+from consensual.raft.driver.checks.verification import VERIFY
 from consensual.raft.driver.reports import MemberReport
 from consensual.raft.driver.status import NodeStatus
 from consensual.raft.errors import InvalidParameters
@@ -57,6 +57,7 @@ ROOTS = (
     *get_args(StoredRecord),
     MemberReport,
     FailureRecord,
+    divergence.RightState,
     agreement.Proposal,
     agreement.Answer,
     NodeStatus,
@@ -120,7 +121,10 @@ def take_inventory() -> Inventory:
         'connections': [upgrade.PROTOCOL],
         'proofs of the peer token': [handshake.VERSION],
         'commands of each node': [
-            MARKER,
+            VERIFY,
+            divergence.OUTCOMES,
+            divergence.RIGHT_STATE,
+            DOWNTIME,
             agreement.CAPTURE,
             agreement.DIGEST,
             command_batches.ACTION,

@@ -21,6 +21,7 @@ from tests.integration.releases.history import ROOT
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 PRIVATE = re.compile(r"\._[a-z]|attr\(.*'_[a-z]|'consensual\.|caplog\.(text|record|messages)")
+MODULE_NAME = re.compile(r"'(consensual[\w.]*)\.(\w+)'")
 HARMLESS = 'consensual.testing.free_ports'
 """An internal module whose use says nothing about a test."""
 
@@ -47,6 +48,9 @@ class OldSuite:
             tree.body = [it for it in tree.body if getattr(it, 'name', '') not in tests]
             text = ast.unparse(_PresentImports(self._public).visit(tree))
             self._files[module].write_text(text, encoding='utf-8')
+        fixtures = self._files['tests.conftest']
+        text = MODULE_NAME.sub(_rename_module, fixtures.read_text(encoding='utf-8'))
+        fixtures.write_text(text, encoding='utf-8')
 
     def _find_internal(self, module: str) -> set[str]:
         """Return the internal names that a module imports, and its functions that use any."""
@@ -97,6 +101,12 @@ class _PresentImports(ast.NodeTransformer):
             else:
                 lines.append(f'from {home} import {ast.unparse(alias)}')
         return ast.parse('\n'.join(lines)).body
+
+
+def _rename_module(match: re.Match[str]) -> str:
+    """Return the present name of a module that a fixture patches."""
+    package, name = match.groups()
+    return repr(f'{_find_home(package, name) or package}.{name}')
 
 
 def _is_internal(path: str, public: Container[str]) -> bool:

@@ -13,7 +13,7 @@ from consensual import Cluster
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.raft.driver.apply.snapshot_codec import decode, encode_in_batches
-from consensual.raft.driver.background.digest import compute_digest
+from consensual.raft.driver.checks.digest import compute_digest
 from consensual.storage import SQLiteStorage
 from consensual.storage.backup import read_backup
 from tests.integration.releases.shop import Shop

@@ -51,7 +51,7 @@ async def test_failed_snapshot_is_shown_until_one_succeeds() -> None:
 @pytest.mark.asyncio
 @pytest.mark.more
 async def test_only_an_explicit_request_gives_up_a_lost_command(monkeypatch) -> None:
-    monkeypatch.setattr('consensual.raft.driver.background.divergence.INTERVAL', 0.5)
+    monkeypatch.setattr('consensual.raft.driver.checks.divergence.INTERVAL', 0.5)
     async with Cluster('a', state_machine=Guests()) as cluster:
         before = cluster['a'].status.applied_index
         await cluster['a'].execute('add', 'x')

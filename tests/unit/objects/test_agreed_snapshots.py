@@ -18,7 +18,7 @@ import pytest
 from consensual import command
 from consensual.collections import Counter
 from consensual.machines import KeyValueStore
-from consensual.raft.driver.background.agreement import Answer, read_marker
+from consensual.raft.driver.checks.agreement import Answer, read_marker
 from consensual.raft.errors import (
     InvalidParameters,
     NotInUse,

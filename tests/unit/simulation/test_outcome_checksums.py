@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from consensual.raft.driver.apply.checksums import Interval, OutcomeChecksums
-from consensual.raft.driver.background import divergence
+from consensual.raft.driver.checks import divergence
 from consensual.testing.soak import Store, draw_plan, run_plan
 
 Patch = pytest.MonkeyPatch

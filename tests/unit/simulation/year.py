@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field, fields, make_dataclass
 from random import Random
 
 from consensual import command, context
-from consensual.raft.driver.background.agreement import Proposal, read_marker
+from consensual.raft.driver.checks.agreement import Proposal, read_marker
 from consensual.testing import Simulation, draw_schedule, schedule_faults, settle
 
 MEMBERSHIP_FAULTS = 'Attach', 'Detach', 'Demote'

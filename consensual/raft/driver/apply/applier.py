@@ -21,6 +21,7 @@ from consensual.raft.core.command_batches import unpack
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import (
     DOWNTIME,
+    MARKER_SESSION,
     Command,
     Entry,
     OpenSession,
@@ -584,19 +585,25 @@ class Applier:
         return None
 
     def _start_commands(self, index: int, entry: Entry, batch: Command) -> EntryCommands | None:
-        """Report the commands that their session rejects. Return the rest; None if none is left."""
+        """Report markers and rejected commands. Return the rest; None if none is left."""
         session = self._sessions.find(batch)
         if session is None or batch.sequence < session.lowest_pending:
             for command in unpack(batch):
-                if (reason := self._sessions.rejection_of(command)) is not None:
+                if command.session == MARKER_SESSION:
+                    self._reach_marker(command)
+                elif (reason := self._sessions.rejection_of(command)) is not None:
                     for component in self.components:
                         component.command_rejected(command, reason)
         if session is None:
-            if batch.action == DOWNTIME and not batch.session:
-                self.schedule.downtime += float(batch.parameters)
             self._sessions.batched += payload_count(batch) - 1
             return None
         return EntryCommands(index, entry, batch, session, index + self.batched, self.checksums)
+
+    def _reach_marker(self, marker: Command) -> None:
+        for component in self.components:
+            component.marker_reached(marker)
+        if marker.action == DOWNTIME:
+            self.schedule.downtime += float(marker.parameters)
 
     def _add_scheduled_outcome(self, action: str, outcome: Outcome) -> None:
         """Handle the outcome of a timer, or of a handler at the end of a lease."""

@@ -24,7 +24,10 @@ class Component:
         """Handle the outcomes of some or all commands in the entry at `index`."""
 
     def command_rejected(self, command: Command, reason: Rejection, /) -> None:
-        """Handle a command that is not applied. Every marker in session 0 is such a command."""
+        """Handle a command that its session rejects, and that is not applied."""
+
+    def marker_reached(self, marker: Command, /) -> None:
+        """Handle a marker. The state is that before its entry; see `CommandRequests.add_marker`."""
 
     def session_opened(self, index: int, request_id: str, /) -> None:
         """Handle a new client session. Its id is `index`, the entry that opened it."""

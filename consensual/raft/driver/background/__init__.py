@@ -1,1 +1,1 @@
-"""What a node does by itself: snapshots, expiry, upgrades, and consistency checks."""
+"""What a node does by itself: snapshots, expiry, joining and upgrades."""

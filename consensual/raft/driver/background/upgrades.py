@@ -6,6 +6,7 @@ the member that lacks it; see `command_check`.
 """
 
 from asyncio import Task
+from collections.abc import Awaitable, Callable
 from logging import INFO, WARNING
 from math import inf
 
@@ -18,8 +19,7 @@ from consensual.raft.core.state import ConfigurationEntry
 from consensual.raft.core.upgrades import choose_version, describe
 from consensual.raft.core.versions import Program, has_all, smallest
 from consensual.raft.driver.apply.component import Component
-from consensual.raft.driver.background.verification import Verifier
-from consensual.raft.driver.reports import MemberReports
+from consensual.raft.driver.reports import MemberReports, Verification
 from consensual.raft.driver.requests.membership import MembershipRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NodeUnreachable, NotInUse
@@ -41,12 +41,12 @@ class Upgrades(Component):
         self,
         runtime: RaftRuntime,
         reports: MemberReports,
-        verifier: Verifier,
+        verify: Callable[[float], Awaitable[Verification]],
         membership_requests: MembershipRequests,
     ) -> None:
         self._runtime = runtime
         self._member_reports = reports
-        self._verifier = verifier
+        self._verify = verify
         self._membership_requests = membership_requests
         self._timer = Timer(runtime.loop, runtime.schedule)
         self._polling: Task[None] | None = None
@@ -125,7 +125,7 @@ class Upgrades(Component):
         self._compare_at = now + self._pause
         self._pause = min(2 * self._pause, LONGEST_PAUSE)
         try:
-            return not (await self._verifier.verify(VERIFICATION_TIMEOUT)).differing
+            return not (await self._verify(VERIFICATION_TIMEOUT)).differing
         except ConsensualError as error:
             self._runtime.logger.info('no new protocol version is activated yet: %s', error)
             return False
@@ -170,7 +170,7 @@ class Upgrades(Component):
             )
         if target != active:
             if self._runtime.applier.machine.can_snapshot:
-                verification = await self._verifier.verify(VERIFICATION_TIMEOUT)
+                verification = await self._verify(VERIFICATION_TIMEOUT)
                 replica_ids = {it.id for it in self._runtime.state.configuration.replicas}
                 ignored = replica_ids if ignores_replicas else set()
                 if {*map(id_of, verification.differing)} - ignored:

@@ -22,7 +22,7 @@ from consensual.raft.calls.send_queue import SendQueue
 from consensual.raft.core.backpressure import cluster_pressure
 from consensual.raft.core.command_batches import pack
 from consensual.raft.core.configuration import Member
-from consensual.raft.core.log import Command, OpenSession, text_size
+from consensual.raft.core.log import MARKER_SESSION, Command, OpenSession, text_size
 from consensual.raft.core.messages import Accepted, Pressure, Propose, Reason, Refused, Reply
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.sessions import Rejection, Session
@@ -234,12 +234,28 @@ class CommandRequests(CommandSender[PendingCommand]):
 
         The future receives `SessionLost` if the command is rejected; see `Rejection`.
         """
-        call = self.submit(
-            command.action, command.parameters, timeout, is_urgent=not command.session
-        )
+        call = self.submit(command.action, command.parameters, timeout)
         call.payload = command
         call.key = (command.session, command.sequence)
         return call
+
+    async def add_marker(
+        self, name: str, parameters: str, timeout: float, number: int | None = None
+    ) -> None:
+        """Add a marker to the log, and wait until this node reaches it. It may get there twice.
+
+        number: tells it from other markers; random by default.
+        """
+        if number is None:
+            number = self._runtime.random.getrandbits(62)
+        call = self.submit(name, parameters, timeout, is_urgent=True)
+        call.payload = Command(MARKER_SESSION, number, 0, name, parameters)
+        call.key = MARKER_SESSION, number
+        call.is_marker = True
+        try:
+            await call.future
+        finally:
+            self.abandon(call)  # this does not use the event loop, which may be closed
 
     @property
     def own_session(self) -> int:
@@ -404,8 +420,7 @@ class CommandRequests(CommandSender[PendingCommand]):
 
     def _fit_call(self, call: PendingCommand) -> str | None:
         """Return the parameters from `_fit`; None if the call has failed, or has to wait."""
-        is_marker = isinstance(call.payload, Command) and not call.payload.session
-        if is_marker or isinstance(call.payload, OpenSession):  # no handler runs for these
+        if call.is_marker or isinstance(call.payload, OpenSession):  # no handler runs for these
             return call.text
         fitted = self._fit(call, call.action, call.text)
         if isinstance(fitted, ConsensualError):
@@ -483,6 +498,14 @@ class CommandRequests(CommandSender[PendingCommand]):
             withheld, self._withheld = self._withheld, []
             for call, outcome in withheld:
                 self._resolve(call, outcome)
+
+    def marker_reached(self, marker: Command) -> None:
+        """Complete the call of `add_marker`."""
+        call = self._pending.get((MARKER_SESSION, marker.sequence))
+        if call is not None and call.is_marker:
+            self._resolve(call, Outcome(None))
+        else:  # a client may have named that session
+            self.command_rejected(marker, Rejection.NO_SESSION)
 
     def command_rejected(self, command: Command, reason: Rejection) -> None:
         """Send a rejected command of this node again under a new number.

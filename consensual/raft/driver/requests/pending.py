@@ -32,6 +32,7 @@ class PendingCommand(LeaderCall):
 
     owner: sends the command, and completes the call.
     size: the bytes of memory for its text.
+    is_marker: it comes from `add_marker`, so it is complete when this node reaches its entry.
     is_urgent: see `CommandHandler`.
     cost, admitted_at: its estimated seconds of work, and when it became pending; see `Workload`.
     on_end: called once, just before or after `future` is done. It must only schedule its work.
@@ -57,6 +58,7 @@ class PendingCommand(LeaderCall):
     cost: float = 0.0
     admitted_at: float = 0.0
     on_end: Callable[[], None] | None = None
+    is_marker: bool = False
 
     def __repr__(self) -> str:  # without the parameters, which may be secret
         return f'PendingCommand({self.action!r}, {len(self.action) + len(self.text)} characters)'

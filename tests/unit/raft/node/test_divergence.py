@@ -11,7 +11,7 @@ import pytest
 
 from consensual.http.rest.routes import why_not_ready
 from consensual.raft import RELEASE, MessageKind, Node
-from consensual.raft.driver.background.divergence import PAUSE
+from consensual.raft.driver.checks.divergence import PAUSE
 from consensual.raft.errors import InvariantViolated, OutcomeUnknown, Overloaded, ProcessorFailed
 from tests.support.cluster import HEARTBEAT, Cluster, cut, delay_reply, join
 from tests.support.marks import in_virtual_time

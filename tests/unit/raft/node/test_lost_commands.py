@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from consensual.raft.driver.apply.failures import LIMIT, Failures
-from consensual.raft.driver.background.divergence import INTERVAL
+from consensual.raft.driver.checks.divergence import INTERVAL
 from consensual.raft.errors import ProcessorFailed, SnapshotFailed
 from tests.support.cluster import Cluster, join
 from tests.support.marks import in_virtual_time

@@ -28,7 +28,7 @@ from consensual.raft.driver.apply.snapshot_codec import (
     join_lines,
     session_lines,
 )
-from consensual.raft.driver.background.digest import compute_digest
+from consensual.raft.driver.checks.digest import compute_digest
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFailed
 from consensual.raft.handlers import Outcome
 from tests.support.ids import readable

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from consensual.raft.driver.apply.snapshot_codec import encode_in_batches
-from consensual.raft.driver.background.digest import SMALL
-from consensual.raft.driver.background.digest import compute_digest as compute_from_lines
+from consensual.raft.driver.checks.digest import SMALL
+from consensual.raft.driver.checks.digest import compute_digest as compute_from_lines
 
 LARGE = {f'key {number}': {'b': [number], 'a': None} for number in range(3 * SMALL)}
 

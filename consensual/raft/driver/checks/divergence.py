@@ -24,8 +24,7 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 from yarl import URL
 
-from consensual.raft.core.log import Command
-from consensual.raft.core.sessions import Rejection
+from consensual.raft.core.log import Command, is_marker
 from consensual.raft.driver.apply.checksums import (
     INTERVALS_KEPT,
     Interval,
@@ -34,7 +33,7 @@ from consensual.raft.driver.apply.checksums import (
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.failures import Failure, FailureRecord
 from consensual.raft.driver.background.snapshots import Snapshotter
-from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.checks.verification import Verifier
 from consensual.raft.driver.problems import LOST_COMMAND
 from consensual.raft.driver.reports import (
     MemberReport,
@@ -42,13 +41,14 @@ from consensual.raft.driver.reports import (
     StateDigest,
     Verification,
 )
+from consensual.raft.driver.requests.commands import CommandRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import count_up_to
 from consensual.raft.errors import ConsensualError, InvariantViolated, SnapshotUnsupported
 from consensual.raft.validation import VERIFICATION_TIMEOUT, id_of
 
 OUTCOMES, RIGHT_STATE = '@outcomes', '@right state'
-"""The names of two commands that only carry data, and are never applied; see `verification`."""
+"""The names of the two markers."""
 
 INTERVAL = 3.0
 """Seconds between two rounds of checksums or comparisons; also the timeout to add an entry."""
@@ -81,6 +81,7 @@ class Divergence(Component):
         self,
         runtime: RaftRuntime,
         reports: MemberReports,
+        commands: CommandRequests,
         verifier: Verifier,
         snapshotter: Snapshotter,
     ) -> None:
@@ -88,6 +89,7 @@ class Divergence(Component):
         self._applier = runtime.applier
         self._logger = runtime.logger
         self._reports = reports
+        self._commands = commands
         self._verifier = verifier
         self._snapshotter = snapshotter
         self._checksums = checksums = runtime.applier.checksums
@@ -130,7 +132,7 @@ class Divergence(Component):
         markers = [
             command
             for entry in state.log.entries(first, state.log.last_index)
-            if type(command := entry.payload) is Command and not command.session
+            if is_marker(command := entry.payload)
         ]
         self._applier.is_suspect |= any(
             state.id in json.decode(command.parameters, type=RightState).wrong
@@ -151,12 +153,12 @@ class Divergence(Component):
             self._applier.trust()
             self._snapshotter.request()  # then the next start does not read the entry that names it
 
-    def command_rejected(self, command: Command, _reason: Rejection) -> None:
+    def marker_reached(self, marker: Command) -> None:
         """Handle the checksums, or the right state, that a node has written to the log."""
-        if command.session == 0 and command.action == OUTCOMES:
-            self._handle_outcomes(command.parameters)
-        elif command.session == 0 and command.action == RIGHT_STATE:
-            self._handle_right_state(command.parameters)
+        if marker.action == OUTCOMES:
+            self._handle_outcomes(marker.parameters)
+        elif marker.action == RIGHT_STATE:
+            self._handle_right_state(marker.parameters)
 
     def _start(self) -> None:
         if self._task is not None or self._is_stopped or not self._is_active:
@@ -251,9 +253,9 @@ class Divergence(Component):
         record = None
         if checksums.has_failure_records:
             record = checksums.failures.record(self._applier.applied_count)
-        await self._verifier.add_entry(OUTCOMES, json.encode(record).decode(), INTERVAL)
+        await self._commands.add_marker(OUTCOMES, json.encode(record).decode(), INTERVAL)
         if (interval := checksums.latest) is not None:
-            await self._verifier.add_entry(OUTCOMES, json.encode(interval).decode(), INTERVAL)
+            await self._commands.add_marker(OUTCOMES, json.encode(interval).decode(), INTERVAL)
 
     def _handle_outcomes(self, text: str) -> None:
         """End the current interval if the entry has no checksums; else compare them with ours."""
@@ -301,7 +303,7 @@ class Divergence(Component):
                 next_time = self._runtime.loop.time() + PAUSE
                 if (right := self._find_right_state(verification, reports, disputed)) is not None:
                     text = json.encode(right).decode()
-                    await self._verifier.add_entry(RIGHT_STATE, text, INTERVAL)
+                    await self._commands.add_marker(RIGHT_STATE, text, INTERVAL)
         self._compared.update(dict.fromkeys(suspects, next_time))
         self._suspects.difference_update(suspects)
         if self._disputed is disputed:

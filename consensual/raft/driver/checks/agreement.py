@@ -1,6 +1,6 @@
 """The log entries by which the voters agree on a snapshot; see `agreed_snapshots`.
 
-They are commands in session 0, which no node applies; see `verification`. With the voters a and b:
+They are markers, which call no handler. With the voters a and b:
 
     41  @consensual.capture            each member captures the state after entry 40
     42  put                            is not in that snapshot
@@ -16,7 +16,7 @@ from msgspec import Struct, json
 
 from consensual.raft.built_in import PREFIX
 from consensual.raft.core.configuration import Incarnation, Member
-from consensual.raft.core.log import Command, Log
+from consensual.raft.core.log import Log, is_marker
 
 CAPTURE = f'{PREFIX}capture'
 DIGEST = f'{PREFIX}digest'
@@ -116,7 +116,7 @@ class Agreement:
 
 def read_marker(payload: object) -> Proposal | Answer | None:
     """Return what an entry says about an agreed snapshot; None for any other entry."""
-    if type(payload) is not Command or payload.session:
+    if not is_marker(payload):
         return None
     if payload.action == CAPTURE:
         return json.decode(payload.parameters, type=Proposal)

@@ -8,17 +8,17 @@ from contextlib import suppress
 
 from msgspec import json
 
-from consensual.raft.core.log import Command
+from consensual.raft.core.log import Command, is_marker
 from consensual.raft.driver.apply.capture import SMALL_SIZE
-from consensual.raft.driver.background.agreed_snapshots import (
+from consensual.raft.driver.checks.agreed_snapshots import (
     ENTRY_TIMEOUT,
     INACTIVE,
     AgreedSnapshots,
     Attempt,
 )
-from consensual.raft.driver.background.agreement import CAPTURE, Proposal
-from consensual.raft.driver.background.verification import Verifier
+from consensual.raft.driver.checks.agreement import CAPTURE, Proposal
 from consensual.raft.driver.reports import MemberReports
+from consensual.raft.driver.requests.commands import CommandRequests
 from consensual.raft.driver.requests.reads import ReadRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, NotInUse, OutcomeUnknown, SnapshotFailed
@@ -36,13 +36,13 @@ class SnapshotProposals:
         runtime: RaftRuntime,
         agreed: AgreedSnapshots,
         reports: MemberReports,
-        verifier: Verifier,
+        commands: CommandRequests,
         reads: ReadRequests,
     ) -> None:
         self._runtime = runtime
         self._agreed = agreed
         self._reports = reports
-        self._verifier = verifier
+        self._commands = commands
         self._reads = reads
         self._watching: Task[None] | None = None
 
@@ -56,7 +56,7 @@ class SnapshotProposals:
 
     async def _propose(self, timeout: float | None = None) -> None:
         text = json.encode(Proposal(self._runtime.applier.applied_index, timeout)).decode()
-        await self._verifier.add_entry(CAPTURE, text, timeout or ENTRY_TIMEOUT)
+        await self._commands.add_marker(CAPTURE, text, timeout or ENTRY_TIMEOUT)
 
     @property
     def _is_voter(self) -> bool:
@@ -156,7 +156,7 @@ class SnapshotProposals:
         log = self._runtime.state.log
         first = max(self._runtime.applier.applied_index, log.base_index) + 1
         payloads = (log.entry_at(index).payload for index in range(first, log.last_index + 1))
-        return any(type(it) is Command and it.session for it in payloads)
+        return any(type(it) is Command and not is_marker(it) for it in payloads)
 
     async def finish_storing(self, deadline: float) -> None:
         """Wait until that time for a snapshot on which the voters have agreed."""

@@ -18,7 +18,6 @@ from consensual._host.logs import describe_error, shorten
 from consensual._host.threads import own_threads
 from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.core.log import Command, Reconfiguration
-from consensual.raft.core.sessions import Rejection
 from consensual.raft.core.snapshots import configuration_at
 from consensual.raft.core.state import SNAPSHOT_EVERY
 from consensual.raft.core.versions import AGREED_SNAPSHOTS, Program
@@ -27,17 +26,18 @@ from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.entries import AppliedCommands
 from consensual.raft.driver.apply.failures import changed_state
 from consensual.raft.driver.apply.snapshot_codec import join_lines, read_lines_to_compare
-from consensual.raft.driver.background.agreement import (
+from consensual.raft.driver.background.snapshots import Snapshotter
+from consensual.raft.driver.checks.agreement import (
     DIGEST,
     Agreement,
     Answer,
     Proposal,
     read_marker,
 )
-from consensual.raft.driver.background.digest import compute_digest
-from consensual.raft.driver.background.snapshots import Snapshotter
-from consensual.raft.driver.background.verification import MARKER, Verifier
+from consensual.raft.driver.checks.digest import compute_digest
+from consensual.raft.driver.checks.verification import VERIFY
 from consensual.raft.driver.reports import MemberReports
+from consensual.raft.driver.requests.commands import CommandRequests
 from consensual.raft.driver.runtime import RaftRuntime
 from consensual.raft.driver.status import count_up_to
 from consensual.raft.errors import ConsensualError
@@ -109,13 +109,13 @@ class AgreedSnapshots(Component):
         self,
         runtime: RaftRuntime,
         reports: MemberReports,
-        verifier: Verifier,
+        commands: CommandRequests,
         snapshotter: Snapshotter,
     ) -> None:
         self._runtime = runtime
         self._applier = runtime.applier
         self._reports = reports
-        self._verifier = verifier
+        self._commands = commands
         self._snapshotter = snapshotter
         self._tasks: list[Task[None]] = []
         self._is_stopped = False
@@ -237,13 +237,13 @@ class AgreedSnapshots(Component):
         if self.on_change is not None:
             self.on_change()
 
-    def command_rejected(self, command: Command, _reason: Rejection) -> None:
+    def marker_reached(self, marker: Command) -> None:
         """Begin an attempt, or count a voter's answer."""
         if self._is_stopped or self._applier.machine.protocol_version < AGREED_SNAPSHOTS:
             return
-        if not command.session and command.action == MARKER:
+        if marker.action == VERIFY:
             self._states_differ = False  # the node that verifies reports what holds now
-        match read_marker(command):
+        match read_marker(marker):
             case Proposal() as proposal:
                 if self.attempt is None or self.attempt.agreement.is_replaced_by(proposal):
                     self._fail('another attempt has begun')
@@ -362,7 +362,7 @@ class AgreedSnapshots(Component):
         answer = Answer(attempt.agreement.index, state.incarnation, digest, objection)
         while attempt.agreement.is_open and state.is_attached:
             with suppress(ConsensualError):
-                await self._verifier.add_entry(DIGEST, json.encode(answer).decode(), ENTRY_TIMEOUT)
+                await self._commands.add_marker(DIGEST, json.encode(answer).decode(), ENTRY_TIMEOUT)
                 return
             await sleep(state.settings.election_timeout)
 

@@ -1,16 +1,12 @@
 """Finds out whether all members have the same state, by digests at one position of the log.
 
-The replicas differ if a command is not deterministic, for example because it uses `random` or the
+The states differ if a command is not deterministic, for example because it uses `random` or the
 order of a set. Raft cannot notice that: the logs are the same.
 
 The node that verifies adds a *marker* to the log. Every member that reaches it captures its state,
 see `apply.capture`, and computes the digest. The digests are part of the members' reports, which
 the node collects. Example: the marker is entry 41, so the digests are those of the state after
 entry 40.
-
-The marker is a command in session 0. That session never exists, so the marker is not applied, and
-changes no state. That is also true for members with an earlier version of this library, which know
-no markers.
 """
 
 from asyncio import Future, sleep
@@ -22,11 +18,10 @@ from yarl import URL
 
 from consensual._host.logs import describe_error
 from consensual.raft.core.log import Command
-from consensual.raft.core.sessions import Rejection
 from consensual.raft.driver.apply.capture import Capture, StateTooLarge
 from consensual.raft.driver.apply.checksums import Interval
 from consensual.raft.driver.apply.component import Component
-from consensual.raft.driver.background.digest import write_digest
+from consensual.raft.driver.checks.digest import write_digest
 from consensual.raft.driver.reports import (
     MemberReport,
     MemberReports,
@@ -36,10 +31,10 @@ from consensual.raft.driver.reports import (
 )
 from consensual.raft.driver.requests.commands import CommandRequests
 from consensual.raft.driver.runtime import RaftRuntime
-from consensual.raft.errors import ConsensualError, NoLeader, OutcomeUnknown, SessionLost
+from consensual.raft.errors import ConsensualError, NoLeader, OutcomeUnknown
 
-MARKER = '@verify'
-"""The name of the command. No handler is called, so a handler can have the same name."""
+VERIFY = '@verify'
+"""The name of the marker. No handler is called, so a handler can have the same name."""
 
 ANY_STATE, SMALL_STATE = 'null', '"small"'
 """The marker's possible parameters: compare a state of any size, or only a small one."""
@@ -64,15 +59,15 @@ class Verifier(Component):
         # For each marker of this node, by number: the index whose state is compared, once known.
         self._indexes: dict[int, int | None] = {}
 
-    def command_rejected(self, command: Command, _reason: Rejection) -> None:
+    def marker_reached(self, marker: Command) -> None:
         """Start to compute the digest of the state, if the log has a marker here."""
-        if command.session != 0 or command.action != MARKER:
+        if marker.action != VERIFY:
             return
         index = self._applier.applied_index
         digests = self._reports.digests
-        if command.sequence in self._indexes:
+        if marker.sequence in self._indexes:
             # The log can contain the marker twice: the first one counts.
-            self._indexes[command.sequence] = self._indexes[command.sequence] or index
+            self._indexes[marker.sequence] = self._indexes[marker.sequence] or index
         else:
             self._reports.verification = None  # another node has started a newer verification
         # After a restart the log is applied again, and no node waits for the digests in it. A node
@@ -87,7 +82,7 @@ class Verifier(Component):
                 write_digest,
                 self._runtime.streams.new_spool(),
                 has_sessions=False,
-                only_small=command.parameters == SMALL_STATE,
+                only_small=marker.parameters == SMALL_STATE,
             )
         except ConsensualError as error:
             self._add(index, StateDigest(error=str(error)))
@@ -136,7 +131,9 @@ class Verifier(Component):
         number = self._runtime.random.getrandbits(62)
         self._indexes[number] = None
         try:
-            await self.add_entry(MARKER, SMALL_STATE if only_small else ANY_STATE, timeout, number)
+            await self._commands.add_marker(
+                VERIFY, SMALL_STATE if only_small else ANY_STATE, timeout, number
+            )
         except OutcomeUnknown as error:
             raise NoLeader(f'the states were not compared: {error}') from error
         finally:
@@ -155,20 +152,6 @@ class Verifier(Component):
         else:
             self._runtime.logger.info('%s', result)
         return result, reports
-
-    async def add_entry(
-        self, action: str, parameters: str, timeout: float, number: int | None = None
-    ) -> None:
-        """Add a command in session 0, which no node applies; wait until this node reaches it."""
-        number = self._runtime.random.getrandbits(62) if number is None else number
-        command = Command(0, number, 0, action, parameters)
-        call = self._commands.submit_numbered(command, timeout)
-        try:
-            await call.future
-        except SessionLost:  # expected: session 0 does not exist
-            return
-        finally:
-            self._commands.abandon(call)  # this does not use the event loop, which may be closed
 
     @property
     def _replicas(self) -> set[URL]:
