@@ -18,7 +18,7 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec
 from types import ModuleType
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Generic, Self, TypeVar, cast, overload
 from warnings import warn
 
 Item = TypeVar('Item', bound=Callable[..., Any])
@@ -138,6 +138,50 @@ class added_property(Generic[Value]):  # noqa: N801 - used like `property`
 
     def __get__(self, instance: object, owner: type | None = None) -> Self | Value:
         return self if instance is None else self.of(instance)
+
+
+def added_method(function: Value) -> Value:
+    """Decorate a method that a public class got after its first release.
+
+    A subclass may have had that name from a later base class, as in `class Mails(Queue, Bulk)`.
+    That one still wins, also for `super()`.
+    """
+    return cast(Value, _AddedMethod(function))
+
+
+class _AddedMethod:
+    def __init__(self, function: Any) -> None:
+        self.function = function
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._owner = owner
+        self._name = name
+
+    def gives_way_in(self, cls: type) -> bool:
+        """Return whether a base class that follows the method's own has its name."""
+        later = cls.__mro__[cls.__mro__.index(self._owner) + 1 :]
+        return any(self._name in vars(base) for base in later)
+
+    def __get__(self, instance: object, cls: type) -> Any:
+        if self.gives_way_in(cls):
+            return getattr(super(self._owner, cls if instance is None else instance), self._name)
+        return self.function.__get__(instance, cls)
+
+
+def find_definition(cls: type, name: str) -> tuple[type, Any]:
+    """Return the class that defines an attribute, and its value there; None as the value if none.
+
+    Unlike `inspect.getattr_static`, this follows `added_method`.
+    """
+    for owner in cls.__mro__:
+        if name not in vars(owner):
+            continue
+        value = vars(owner)[name]
+        if type(value) is not _AddedMethod:
+            return owner, value
+        if not value.gives_way_in(cls):
+            return owner, value.function
+    return cls, None
 
 
 def add_old_modules(package: str) -> None:

@@ -7,9 +7,11 @@ has such methods, or has parts itself. Nodes and clients both need this, so it i
 """
 
 from collections.abc import Mapping
-from inspect import get_annotations, getattr_static, isfunction
+from inspect import get_annotations, isfunction
 from types import UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from consensual._compat import find_definition
 
 MARK = '_consensual_method'
 """The name of the attribute in which a decorated function keeps its description."""
@@ -28,11 +30,10 @@ def class_of(type_: Any) -> Any:
 
 def find_method(type_: Any, name: str) -> Any:
     """Return the description of a decorated method, with the arguments of the type; or None."""
-    cls = class_of(type_)
-    method = getattr(getattr_static(cls, name, None), MARK, None)
+    owner, function = find_definition(class_of(type_), name)
+    method = getattr(function, MARK, None)
     if method is None:
         return None
-    owner = next(each for each in cls.__mro__ if name in vars(each))
     return method.with_types(arguments_for(owner, type_))
 
 

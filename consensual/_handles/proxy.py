@@ -3,10 +3,10 @@
 See `consensual._parts` for decorated methods and parts.
 """
 
-from inspect import getattr_static
 from types import MethodType
 from typing import Any
 
+from consensual._compat import find_definition
 from consensual._handles.methods import Caller, Target
 from consensual._parts import AT_CALLER, class_of, find_method, find_parts, is_part
 from consensual.raft.offered_names import is_internal
@@ -46,7 +46,7 @@ class RemoteObject:
 
     def __getattr__(self, name: str) -> Any:
         type_, (caller, prefix) = self._consensual_type, self._consensual_place
-        function = getattr_static(class_of(type_), name, None)
+        _, function = find_definition(class_of(type_), name)
         if (method := find_method(type_, name)) is not None:
             # Prefer the name in `def` to an alias, which an older version on the nodes may lack.
             original = method.function.__name__
@@ -79,7 +79,8 @@ def _is_for_callers(type_: Any, name: str) -> bool:
     method = find_method(type_, name)
     if method is not None:
         return not method.at_lease_end
-    return hasattr(getattr_static(class_of(type_), name, None), AT_CALLER)
+    _, function = find_definition(class_of(type_), name)
+    return hasattr(function, AT_CALLER)
 
 
 def _unavailable(type_: Any, name: str) -> AttributeError:
