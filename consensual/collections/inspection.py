@@ -6,9 +6,9 @@ from itertools import filterfalse
 from typing import TYPE_CHECKING, TypeVar
 
 from consensual import Metric, Problem, Table
-from consensual.collections import results
+from consensual.collections import results, room
 from consensual.collections.jobs import FailedJob, JobStatus, QueueSizes
-from consensual.collections.lifecycle import read_notes
+from consensual.collections.lifecycle import read_error, read_notes
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
@@ -25,13 +25,16 @@ def find_status(queue: 'Queue[T]', number: int) -> JobStatus:
     if job is None:
         kept = results.find(queue, number)
         return JobStatus('gone') if kept is None else kept.status
-    error = read_notes(queue, number).error
+    notes = read_notes(queue, number)
+    error = read_error(queue, notes, job.attempts)
     if number in queue.failed:
         return JobStatus('failed', job.attempts, error)
     if number in queue.delayed:
         return JobStatus('delayed', job.attempts, error)
     is_taken = job.attempts > 0 and any(number in held for held in queue.taken.values())
-    return JobStatus('taken' if is_taken else 'ready', job.attempts, error)
+    if is_taken:
+        return JobStatus('taken', job.attempts, read_error(queue, notes, job.attempts - 1))
+    return JobStatus('ready', job.attempts, error)
 
 
 def find_ends(queue: 'Queue[T]', numbers: list[int]) -> tuple[dict[int, JobStatus], bool]:
@@ -53,8 +56,9 @@ def describe_progress(queue: 'Queue[T]') -> str:
     # `retry_failed` lowers that number, which could hide the end of another job.
     last_failed = next(reversed(queue.failed), 0)
     failed_at = read_notes(queue, last_failed).failed_at
+    omitted = room.count_omitted_errors(queue)  # such a failure has no time
     finished = queue.consensual_ledger.finished
-    return f'{ended} {finished} {len(queue.failed)} {last_failed} {failed_at}'
+    return f'{ended} {finished} {len(queue.failed)} {last_failed} {failed_at} {omitted}'
 
 
 def find_failed(queue: 'Queue[T]', after: int, limit: int) -> list[int]:
@@ -66,7 +70,8 @@ def describe_failed(queue: 'Queue[T]', number: int) -> FailedJob[T]:
     """Return a failed job with its last error."""
     job = queue.failed[number]
     notes = read_notes(queue, number)
-    return FailedJob(job.item, number, job.attempts, notes.error, notes.failed_at)
+    error = read_error(queue, notes, job.attempts)
+    return FailedJob(job.item, number, job.attempts, error, notes.failed_at)
 
 
 def count_jobs(queue: 'Queue[T]') -> QueueSizes:

@@ -59,7 +59,7 @@ class FailedJob(Generic[T]):
     """A job that gets no further attempt.
 
     error, time: why and when its last attempt failed, by the cluster's clock (`Context.time`).
-        They are '' and None if that was not recorded.
+        The time is None if that was not recorded.
     """
 
     item: T
@@ -256,11 +256,13 @@ class Tallies:
     """The tallies of `Queue.jobs` and `Queue.failed`.
 
     errors: the bytes in both that failed attempts have added.
+    omitted_errors: how many errors were ever left out, to protect the memory.
     """
 
     jobs: Tally
     failed: Tally
     errors: int = 0
+    omitted_errors: int = 0
 
 
 @dataclass

@@ -4,6 +4,7 @@ They run inside of commands, on every node. `number` is the id of a job. The ste
 lease are in `deliveries`.
 """
 
+from dataclasses import replace
 from heapq import heapify, heappop, heappush
 from math import inf
 from typing import TYPE_CHECKING, Literal, TypeVar
@@ -25,6 +26,9 @@ PUT_ASIDE = Retry(delay=1.0, factor=2.0, max_delay=300.0)
 
 POSTPONE = Retry(delay=1.0, factor=2.0, max_delay=60.0)
 """How long a job waits after the quota has ended its attempt."""
+
+OMITTED_ERROR = "the error is only in the worker's log, because the quota was far exceeded"
+"""What callers read in place of an error that was not stored."""
 
 
 # Into the queue.
@@ -49,6 +53,26 @@ def add(
         queue.consensual_ledger.keys[key] = number
         room.charge(queue, job, 2 * len(key.encode()))
     return number
+
+
+def add_many(
+    queue: 'Queue[T]', items: list[T], priority: int, keep: float, now: Context
+) -> list[int]:
+    """Add new jobs, and return their ids; see `Queue.put_many`.
+
+    This calls no method of a subclass, so an override in a later version changes no replay.
+    """
+    first = max(queue.last_id, _lowest_id(now)) + 1
+    jobs = {number: Job(item, priority) for number, item in enumerate(items, first)}
+    for number, job in jobs.items():  # first: the class of an item can raise
+        job.size = estimate_size(queue, jobs={number: job})
+    for number, job in jobs.items():
+        enqueue(queue, number, job, 0)
+        queue.last_id = number
+        room.count(queue, job)
+        if keep:
+            _open_counted_notes(queue, number).keep = keep
+    return [*jobs]
 
 
 def _lowest_id(now: Context) -> int:
@@ -113,7 +137,9 @@ def pop_ready(queue: 'Queue[T]') -> tuple[int, Job[T]]:
 def fail(queue: 'Queue[T]', number: int, outcome: Outcome) -> None:
     """Plan the next attempt of a job, or move it to the failed ones. Its claim has counted it."""
     job = queue.jobs[number]
-    if has_ledger():
+    if not room.admit_error(queue):
+        _forget_earlier_error(queue, number, outcome)
+    elif has_ledger():
         _note_failure(queue, number, outcome)
     was_last_attempt = job.attempts >= find_attempt_limit(queue, outcome.retry)
     if was_last_attempt or outcome.kind == 'hopeless':
@@ -140,6 +166,22 @@ def _note_failure(queue: 'Queue[T]', number: int, outcome: Outcome) -> None:
     notes.error = outcome.error
     notes.failed_at = now.time
     notes.retry = outcome.retry
+
+
+def _forget_earlier_error(queue: 'Queue[T]', number: int, outcome: Outcome) -> None:
+    """Remove the text of an earlier failure, which callers would take for that of the last."""
+    if read_notes(queue, number).failed_at is not None:
+        _note_failure(queue, number, replace(outcome, error=''))
+
+
+def read_error(queue: 'Queue[T]', notes: Notes, failures: int) -> str:
+    """Return the last error of a job with so many failed attempts.
+
+    A mark for each omitted error would itself need memory, so the queue only counts them.
+    """
+    if failures > 0 and not notes.error and room.count_omitted_errors(queue):
+        return OMITTED_ERROR
+    return notes.error
 
 
 def find_attempt_limit(queue: 'Queue[T]', retry: Retry | None) -> float:
@@ -220,7 +262,8 @@ def remove(
         room.count_errors(queue, -room.size_of_error(notes))
     _free_key(queue, notes.key)
     if notes.keep > 0:
-        status = JobStatus(state, job.attempts, notes.error, result)
+        failures = job.attempts - 1 if state == 'done' else job.attempts
+        status = JobStatus(state, job.attempts, read_error(queue, notes, failures), result)
         results.keep(queue, number, status, notes.keep)
 
 

@@ -1,16 +1,17 @@
 """The jobs of a `Queue` in pages, for `list_jobs` and `consensual jobs`.
 
-No index is stored for this, because every job would pay for it. A page scans the ids once instead.
+No index is stored for this, because every job would pay for it. A page tries the next ids instead,
+which suffices within a backlog. Otherwise it scans all ids once, without copying them.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
 from consensual import estimate_size
 from consensual.collections.jobs import Job, QueueSizes
-from consensual.collections.lifecycle import read_notes
+from consensual.collections.lifecycle import read_error, read_notes
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
@@ -21,6 +22,9 @@ State = Literal['ready', 'delayed', 'taken', 'failed']
 
 MAX_JOBS = 250
 """The greatest number of jobs in a page."""
+
+BATCH = 4 * MAX_JOBS
+"""The number of ids that a search looks at in one step."""
 
 PAGE_SIZE = 128 << 10
 """Bytes of items, keys and errors after which a page gets no further job."""
@@ -74,16 +78,16 @@ def find_page(queue: 'Queue[T]', state: State | None, after: int, limit: int) ->
     if limit < 1:
         raise ValueError(f'invalid limit {limit}: pass at least 1')
     limit = min(limit, MAX_JOBS)
-    numbers = _find_lowest(_ids_of(queue, state), after, limit + 1)
+    taken = set(chain.from_iterable(queue.taken.values()))
+    nearby = range(after + 1, after + 1 + BATCH)
+    numbers = _find_lowest(_ids_of(queue, state, taken, nearby), after, limit + 1)
+    if len(numbers) <= limit:
+        numbers = _find_lowest(_ids_of(queue, state, taken), after, limit + 1)
     if not numbers:
         return JobPage([], None)
-    first = numbers[:limit]
-    taken = set(first) if state == 'taken' else set()
-    if state is None:
-        taken = set(first).intersection(_ids_of(queue, 'taken'))
     jobs: list[ListedJob[T]] = []
     size = 0
-    for number in first:
+    for number in numbers[:limit]:
         job = queue.jobs.get(number) or queue.failed.get(number)
         if job is None:  # the application has removed it from `Queue.jobs`
             continue
@@ -99,7 +103,7 @@ def _find_lowest(ids: Iterable[int], after: int, count: int) -> list[int]:
     """Return the lowest ids above `after`, sorted. `nsmallest` is slow if they descend."""
     rest = iter(ids)
     lowest: list[int] = []
-    while batch := [*islice(rest, 4 * MAX_JOBS)]:
+    while batch := [*islice(rest, BATCH)]:
         highest = lowest[-1] if len(lowest) == count else max(batch)
         lowest += [number for number in batch if after < number <= highest]
         lowest.sort()
@@ -107,18 +111,26 @@ def _find_lowest(ids: Iterable[int], after: int, count: int) -> list[int]:
     return lowest
 
 
-def _ids_of(queue: 'Queue[T]', state: State | None) -> Iterable[int]:
+def _ids_of(
+    queue: 'Queue[T]', state: State | None, taken: set[int], among: range | None = None
+) -> Iterable[int]:
+    """Return the ids of the jobs in a state, lazily; with `among`, only those in that range."""
+
+    def select(ids: Collection[int]) -> Iterable[int]:
+        return ids if among is None else filter(ids.__contains__, among)
+
     match state:
         case 'ready':  # not from the heap: a subclass may keep them elsewhere
-            return set(queue.jobs).difference(queue.delayed, _ids_of(queue, 'taken'))
+            due = filterfalse(queue.delayed.__contains__, select(queue.jobs))
+            return filterfalse(taken.__contains__, due)
         case 'delayed':
-            return queue.delayed
+            return select(queue.delayed)
         case 'taken':
-            return chain.from_iterable(queue.taken.values())
+            return select(taken)
         case 'failed':
-            return queue.failed
+            return select(queue.failed)
         case None:
-            return chain(queue.jobs, queue.failed)
+            return chain(select(queue.jobs), select(queue.failed))
 
 
 def _describe(queue: 'Queue[T]', number: int, job: Job[T], taken: set[int]) -> ListedJob[T]:
@@ -135,6 +147,7 @@ def _describe(queue: 'Queue[T]', number: int, job: Job[T], taken: set[int]) -> L
         state = 'ready'
         ready_at = float(job.since) or None
     notes = read_notes(queue, number)
+    failures = job.attempts - 1 if state == 'taken' else job.attempts
     return ListedJob(
         id=number,
         state=state,
@@ -142,7 +155,7 @@ def _describe(queue: 'Queue[T]', number: int, job: Job[T], taken: set[int]) -> L
         attempts=job.attempts,
         priority=job.priority,
         key=notes.key,
-        error=notes.error,
+        error=read_error(queue, notes, failures),
         failed_at=notes.failed_at,
         ready_at=ready_at,
     )

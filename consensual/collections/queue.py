@@ -46,7 +46,9 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, TypeVar
+
+from msgspec import Meta
 
 from consensual import (
     Lease,
@@ -63,6 +65,7 @@ from consensual import (
     on_lease_end,
     query,
 )
+from consensual._compat import added_method
 from consensual.collections import (
     deliveries,
     inspection,
@@ -178,6 +181,34 @@ class Queue(Generic[T]):
             raise OverflowError(f'the queue is full: it has {len(self.jobs)} jobs')
         room.admit(self, now)
         return lifecycle.add(self, Job(item, priority), delay, key, keep, now)
+
+    @added_method
+    @command(when=room.can_put)
+    def put_many(
+        self,
+        items: Annotated[list[T], Meta(max_length=1000)],
+        *,
+        priority: int = 0,
+        keep: float = 0.0,
+    ) -> list[int]:
+        """Add all these jobs or none, by one command, and return their ids in the same order.
+
+        It waits as `put` does, for room for one job. So it can exceed `max_size` and the quota by
+        one call.
+
+        items: up to 1,000, within 1 MiB as JSON. More raise `InvalidParameters`.
+        priority, keep: for each of the jobs; see `put`.
+
+        Raises `InvalidParameters` if the node's class overrides `put`, which this would bypass.
+        """
+        now = context()
+        if now.protocol_version < 6:  # by `direct`
+            raise RuntimeError('put_many needs protocol version 6: run `consensual upgrade`')
+        check_seconds('keep', keep)
+        if room.is_full(self):
+            raise OverflowError(f'the queue is full: it has {len(self.jobs)} jobs')
+        room.admit(self, now)
+        return lifecycle.add_many(self, items, priority, keep, now)
 
     @command
     def cancel(self, id: int) -> bool:  # noqa: A002

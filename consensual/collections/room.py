@@ -14,7 +14,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from consensual import Context, SharedQuota, quota_of
+from consensual import Context, SharedQuota, context, quota_of
 from consensual.collections import legacy
 from consensual.collections.jobs import Job, Notes, Tallies, Tally
 
@@ -34,6 +34,10 @@ RESERVE = 1 / 8
 FAILED_LIMIT = 1 / 4
 """The part of the quota from which failed jobs count against their queue's share. Without a limit,
 a queue whose jobs all fail would grow through its share for ever."""
+
+ERROR_CEILING = 1.5
+"""No error is stored while all parts together exceed the quota by this factor. A report is never
+refused, and an error can need several times the memory of its job."""
 
 RECOUNT_RATIO = 100
 """Below the quota, a recount waits until one in so many jobs has drifted: it visits all of them."""
@@ -111,6 +115,26 @@ def _find_objection(queue: 'Queue[T]', quota: SharedQuota, *, is_direct: bool) -
             return None
     largest = max(ADVICE, key=lambda content: total[content])
     return f'{ADVICE[largest]} {MORE_MEMORY}'
+
+
+def admit_error(queue: 'Queue[T]') -> bool:
+    """Return whether the present command may store an error. If not, count it as omitted."""
+    quota = quota_of(queue)
+    if quota is None or context().protocol_version < 6:
+        return True
+    ceiling = quota.limit * ERROR_CEILING
+    if quota.used > ceiling:
+        correct_sums(quota)
+    if quota.used <= ceiling or queue.consensual_tallies is None:
+        return True
+    queue.consensual_tallies.omitted_errors += 1
+    return False
+
+
+def count_omitted_errors(queue: 'Queue[T]') -> int:
+    """Return how many errors `admit_error` has refused."""
+    tallies = queue.consensual_tallies
+    return 0 if tallies is None else tallies.omitted_errors
 
 
 def find_queues(quota: SharedQuota) -> list['Queue[Any]']:
@@ -220,6 +244,7 @@ def recount(queue: 'Queue[T]') -> None:
     if size != queue.consensual_size:
         forget_removed(queue)
     tallies.errors = _add_up_errors(queue)
+    tallies.omitted_errors = count_omitted_errors(queue)
     queue.consensual_tallies = tallies
     queue.consensual_size = size
 

@@ -114,6 +114,11 @@ NAMES: dict[int, dict[str, str]] = {
         'Queue.consensual_report': 'reports goes_on',
         'Queue.consensual_acquit': 'id',
     },
+    6: {
+        'Queue': 'put_many put_many?',
+        'Queue.put_many': 'items priority keep',
+        'Tallies': 'omitted_errors',
+    },
 }
 """By protocol version: the fields and commands of each class, and the parameters of each command.
 

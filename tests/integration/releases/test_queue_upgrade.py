@@ -1,4 +1,4 @@
-"""A rolling upgrade from release 4, with a backlog, kept results, and workers of that release."""
+"""A rolling upgrade with a backlog, kept results, and workers of the earlier release."""
 
 import asyncio
 import sys
@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from consensual import Client
+from consensual.raft.errors import NotInUse
 from consensual.raft.records import RELEASE
 from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
 from tests.integration.processes.program import killed_at_the_end
@@ -27,9 +28,12 @@ class Producer:
         self._queue = pipeline.fetch
         self.pages: dict[int, Page] = {}
 
-    async def put_some(self) -> None:
+    async def put_some(self, *, at_once: bool = False) -> None:
         pages = [Page(len(self.pages) + number, 'text' * 100) for number in range(20)]
-        ids = await asyncio.gather(*(self._queue.put(page, keep=KEEP) for page in pages))
+        if at_once:
+            ids = await self._queue.put_many(pages, keep=KEEP)
+        else:
+            ids = await asyncio.gather(*(self._queue.put(page, keep=KEEP) for page in pages))
         self.pages.update(zip(ids, pages, strict=True))
 
     async def check_results(self) -> None:
@@ -44,8 +48,11 @@ async def restart(node: Process, code: Code) -> None:
     await node.start()
 
 
-async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(tmp_path: Path) -> None:
-    old = code_of('cd2ade7b', tmp_path / 'code')
+@pytest.mark.parametrize(('release', 'commit'), [(4, 'cd2ade7b'), (5, 'd985fbdb')])
+async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(
+    release: int, commit: str, tmp_path: Path
+) -> None:
+    old = code_of(commit, tmp_path / 'code')
     urls = free_urls(3)
     nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=NODE_FLAGS) for it in urls]
     first, second, third = nodes
@@ -62,7 +69,7 @@ async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(tmp_pat
         await producer.put_some()
         await producer.check_results()
 
-        # Until the activation, release 4 opens the files and snapshots of this one.
+        # Until the activation, the old release opens the files and snapshots of this one.
         steps = (
             (first, PRESENT),
             (second, PRESENT),
@@ -82,10 +89,13 @@ async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(tmp_pat
         expiring = await pipeline.fetch.put(Page(-1, ''), keep=5)
         await pipeline.fetch.wait(expiring)
         await producer.put_some()
-        assert (await client.status()).protocol_version == 4
+        assert (await client.status()).protocol_version == release
+        with pytest.raises(NotInUse):
+            await producer.put_some(at_once=True)
         await cluster.client.ask('POST', '/upgrade', timeout=120.0)
         await producer.put_some()
         assert (await client.status()).protocol_version == RELEASE
+        await producer.put_some(at_once=True)
 
         async def has_drained() -> bool:
             return not any(await count_unfinished(pipeline))
@@ -104,7 +114,7 @@ async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(tmp_pat
         await restart(third, old)
         assert await third.has_printed(f'has format {RELEASE + 1}')
         assert await third.ended() == 1
-        third.environment = PRESENT  # it has a snapshot of release 4, and a log of both versions
+        third.environment = PRESENT  # it has an old snapshot, and a log of both versions
         await third.start()
         await wait_until(cluster.has_converged)
         await compare_states(third.url)

@@ -1,5 +1,6 @@
 """`Queue.list_jobs` returns each job once, in pages of a bounded size."""
 
+import tracemalloc
 from contextlib import suppress
 from random import Random
 
@@ -90,3 +91,18 @@ def test_page_has_the_lowest_ids_in_whatever_order_the_jobs_have_failed(after):
     queue = Queue[int](failed={number: Job(0, 0) for number in numbers})
     page = direct(queue.list_jobs)('failed', after)
     assert [job.id for job in page.jobs] == sorted(numbers)[after : after + 100]
+
+
+@pytest.mark.parametrize('after', [0, 10_000, 29_998])
+def test_page_of_a_backlog_does_not_copy_its_ids(after):
+    numbers = range(10_001, 30_001)
+    queue = Queue[int](jobs=dict.fromkeys(numbers, Job(0, 0)))
+    direct(queue.list_jobs)('failed')  # prepares the types
+    tracemalloc.start()
+    try:
+        page = direct(queue.list_jobs)('ready', after, 3)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert [job.id for job in page.jobs] == [each for each in numbers if each > after][:3]
+    assert peak < 8 * len(numbers)
