@@ -1,7 +1,8 @@
 """Helpers for a method with `at_caller` that runs the application's work, as `Queue.work` does."""
 
-from asyncio import Task, create_task
-from collections.abc import Callable, Coroutine
+from asyncio import Future, Task, create_task
+from collections.abc import Callable, Coroutine, Iterable
+from contextvars import ContextVar
 from typing import Any
 
 from consensual._handles.methods import MethodCaller, target_of
@@ -28,14 +29,25 @@ def end_lease_after(part: object, lease: Lease, report: Coroutine[Any, Any, None
     return caller.backend.leases.end_after(lease, report)
 
 
-def track_calls(command: Callable[..., object]) -> Callable[[], set[object]]:
+def track_calls(
+    command: Callable[..., object],
+    *,
+    also: Iterable[str] = (),
+    attempt: ContextVar[Future[None]] | None = None,
+) -> Callable[[], set[object]]:
     """Track the calls of a command with `when` by this task, and by those that it starts from now.
 
     Returns a function that returns one object for each call that has not ended. A task tracks one
     command at a time. So a worker can tell that its jobs wait for something that only it can do.
+
+    also: the names of further commands that count as that one.
+    attempt: holds a future that is done when the calling job should end. Until then, a job that has
+        applied a command of such a name to another part waits up to five minutes for the quota in
+        its further ones there, unless they have a timeout of their own.
     """
     target = target_of(command, 'track_calls(self.put)')
-    calls = set[object]()
-    if isinstance(target.caller, MethodCaller):
-        tracked_calls.set(CallTracker(target.caller.backend, target.action, calls))
-    return calls.copy
+    if not isinstance(target.caller, MethodCaller):
+        return set
+    tracker = CallTracker(target.caller.backend, target.action, also, attempt)
+    tracked_calls.set(tracker)
+    return tracker.calls.copy

@@ -1,7 +1,6 @@
 """`Runner`: calls the handler of a slot, and turns what happens into an `Outcome`."""
 
 import asyncio
-import logging
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, Future
@@ -15,12 +14,13 @@ from typing import Any, Generic, TypeVar
 from consensual import LeaseLost, check_held
 from consensual.collections.jobs import DONE, RETURNED, Delivery, Outcome
 from consensual.collections.worker.options import Options
-from consensual.collections.worker.outcomes import AttemptLimit, log_failure, outcome_of
+from consensual.collections.worker.outcomes import AttemptLimit, QueueLog, log_failure, outcome_of
 from consensual.collections.worker.sources import HeldJob
 
 T = TypeVar('T')
 
-logger = logging.getLogger('consensual')
+end_of_attempt = ContextVar[asyncio.Future[None]]('end_of_attempt')
+"""Done when the present handler has ended, or when its thread should; see `track_calls`."""
 
 _delivery: ContextVar[Delivery[Any]] = ContextVar('delivery')
 
@@ -39,11 +39,16 @@ class Runner(Generic[T]):
     """
 
     def __init__(
-        self, options: Options[T], limit: AttemptLimit, is_interrupted: Callable[[], bool]
+        self,
+        options: Options[T],
+        limit: AttemptLimit,
+        log: QueueLog,
+        is_interrupted: Callable[[], bool],
     ) -> None:
         handler = options.handler
         self._options = options
         self._limit = limit
+        self._log = log
         self._is_interrupted = is_interrupted
         self._is_async = iscoroutinefunction(handler) or iscoroutinefunction(type(handler).__call__)
         self._loop = asyncio.get_running_loop()
@@ -57,6 +62,8 @@ class Runner(Generic[T]):
         """Call the handler. Return `RETURNED` if it was interrupted."""
         delivery = Delivery(job.item, job.id, job.attempt, job.token)
         _delivery.set(delivery)
+        end: asyncio.Future[None] = asyncio.Future()
+        end_of_attempt.set(end)
         began_at = self._loop.time()
         try:
             if self._is_async:
@@ -67,12 +74,16 @@ class Runner(Generic[T]):
                     return await self._fail(delivery, raised)
             if isawaitable(result):
                 result = await self._await(result, began_at)
-        except (Exception, asyncio.CancelledError) as error:
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it is the outcome
             if not self._is_interrupted():
                 return await self._fail(delivery, error)
             if isinstance(error, Exception):
-                logger.warning('job %d failed after it was cancelled', delivery.id, exc_info=error)
+                self._log.warning(
+                    'job %d failed after it was cancelled', delivery.id, exc_info=error
+                )
             return RETURNED
+        finally:
+            end.cancel()
         return Outcome('done', result) if job.keeps_result and result is not None else DONE
 
     async def _await(self, call: Awaitable[object], began_at: float) -> object:
@@ -99,7 +110,8 @@ class Runner(Generic[T]):
                 await asyncio.wait([future], timeout=seconds)
             seconds = None
             if not future.done():
-                _warn_of_thread(delivery.id)
+                end_of_attempt.get().cancel()
+                _warn_of_thread(self._log, delivery.id)
         return future.result()
 
     async def _fail(self, delivery: Delivery[T], error: BaseException) -> Outcome:
@@ -108,19 +120,19 @@ class Runner(Generic[T]):
             with suppress(asyncio.CancelledError):  # the slot knows of it, and needs the outcome
                 await self._limit.refresh()
         is_last = self._limit.is_last(delivery.attempt, outcome)
-        log_failure(delivery, outcome, error, is_last=is_last)
+        log_failure(self._log, delivery, outcome, error, is_last=is_last)
         _drop_tracebacks(error)
         return outcome
 
 
-def _warn_of_thread(job: int) -> None:
+def _warn_of_thread(log: QueueLog, job: int) -> None:
     text = 'job %d should end now, but a thread cannot be stopped: %s'
     try:
         check_held()
     except LeaseLost as loss:
-        logger.warning(text, job, f'it runs on until it calls check_held(), although {loss}')
+        log.warning(text, job, f'it runs on until it calls check_held(), although {loss}')
     else:
-        logger.warning(text, job, 'waiting for it')
+        log.warning(text, job, 'waiting for it')
 
 
 def _drop_tracebacks(error: BaseException) -> None:

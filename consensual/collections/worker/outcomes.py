@@ -1,6 +1,7 @@
 """What the exception of a handler means for its job."""
 
 import logging
+from collections.abc import MutableMapping
 from contextlib import suppress
 from traceback import format_exception_only
 from typing import TYPE_CHECKING, Any
@@ -20,7 +21,23 @@ MAX_ERROR = 1000
 LOST = Outcome('failed', error=LEASE_ENDED)
 """The outcome of an attempt that was cancelled because its lease could not be renewed."""
 
-logger = logging.getLogger('consensual')
+
+class QueueLog(logging.LoggerAdapter[logging.Logger]):
+    """Begins each line with the path of a queue, because each queue has its own ids.
+
+    A queue that is the whole state has no path.
+    """
+
+    def __init__(self, proxy: 'Queue[Any]') -> None:
+        super().__init__(logging.getLogger('consensual'))
+        path = repr(proxy).partition('(')[2].rpartition('.')[0]  # `RemoteObject(shop.mails.Queue)`
+        self._prefix = f'queue {path}: ' if path else ''
+
+    def process(
+        self, msg: str, kwargs: MutableMapping[str, Any]
+    ) -> tuple[str, MutableMapping[str, Any]]:
+        """See `LoggerAdapter.process`."""
+        return self._prefix + msg, kwargs
 
 
 class Postponement(Outcome):
@@ -94,7 +111,12 @@ class AttemptLimit:
 
 
 def log_failure(
-    delivery: Delivery[Any], outcome: Outcome, error: BaseException, *, is_last: bool = False
+    log: QueueLog,
+    delivery: Delivery[Any],
+    outcome: Outcome,
+    error: BaseException,
+    *,
+    is_last: bool = False,
 ) -> None:
     """Log an attempt that has raised an exception: the last as an error, any other as a warning."""
     if isinstance(outcome, Postponement) and not is_last:
@@ -102,8 +124,8 @@ def log_failure(
             'the quota has ended attempt %d of job %d, which goes back uncounted unless it has '
             'only one. If it puts jobs into its own queue, use a second queue for them: %s'
         )
-        logger.warning(text, delivery.attempt, delivery.id, outcome.error)
+        log.warning(text, delivery.attempt, delivery.id, outcome.error)
         return
     text = 'attempt %d of job %d has failed: %s'
     level = logging.ERROR if is_last else logging.WARNING
-    logger.log(level, text, delivery.attempt, delivery.id, outcome.error, exc_info=error)
+    log.log(level, text, delivery.attempt, delivery.id, outcome.error, exc_info=error)

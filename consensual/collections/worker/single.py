@@ -19,7 +19,7 @@ from consensual import (
 from consensual.collections.holding import hold
 from consensual.collections.jobs import DONE, Delivery, Retry
 from consensual.collections.worker.options import check_retry
-from consensual.collections.worker.outcomes import Postponement, log_failure, outcome_of
+from consensual.collections.worker.outcomes import Postponement, QueueLog, log_failure, outcome_of
 from consensual.collections.worker.sources import RELEASE_TIME, release, try_briefly
 
 if TYPE_CHECKING:
@@ -62,9 +62,10 @@ async def _report_failure(
     is_postponed = isinstance(outcome, Postponement)
     if retry is None and not (is_postponed and await _ask_if_plain(queue, RELEASE_TIME)):
         return  # the job is left to `take_back`, which may be that of a subclass
+    log = QueueLog(queue)
     if is_postponed:
-        log_failure(delivery, outcome, error)
-    await try_briefly(release(queue, lease, outcome), delivery.id)
+        log_failure(log, delivery, outcome, error)
+    await try_briefly(log, release(queue, lease, outcome), delivery.id)
 
 
 async def _finish_late(queue: 'Queue[T]', lease: Lease) -> None:

@@ -6,7 +6,6 @@ case is the loop in `_Slot._take_jobs`.
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
@@ -24,7 +23,7 @@ from consensual import (
     track_calls,
 )
 from consensual.collections.jobs import RETURNED, UNREADABLE, Outcome
-from consensual.collections.worker.attempts import Runner
+from consensual.collections.worker.attempts import Runner, end_of_attempt
 from consensual.collections.worker.legacy import Fallback
 from consensual.collections.worker.options import Options, Stop
 from consensual.collections.worker.outcomes import (
@@ -32,6 +31,7 @@ from consensual.collections.worker.outcomes import (
     AttemptLimit,
     FailJob,
     Postponement,
+    QueueLog,
     outcome_of,
 )
 from consensual.collections.worker.sources import (
@@ -58,14 +58,13 @@ PAUSE = 0.1
 DEADLOCK_CHECK = 3.0
 """Seconds between two looks whether all slots wait in `put`."""
 
-logger = logging.getLogger('consensual')
-
 
 class Worker(Generic[T]):
     """Starts and stops the slots, and has what they share."""
 
     def __init__(self, queue: 'Queue[T]', options: Options[T]) -> None:
         self.queue = queue
+        self.log = QueueLog(queue)
         self.options = options
         self.stop = Stop(options.stop)
         self.attempt_limit = AttemptLimit(queue, options.retry)
@@ -100,7 +99,9 @@ class Worker(Generic[T]):
             slot.stop_waiting()
         seconds = self.options.grace
         if busy := sum(slot.has_job for slot in slots):
-            logger.info('a worker stops, and waits up to %g s for %d running job(s)', seconds, busy)
+            self.log.info(
+                'a worker stops, and waits up to %g s for %d running job(s)', seconds, busy
+            )
         while (
             running := [task for task in tasks if not task.done()] or self._source.cancel_batches()
         ):
@@ -122,7 +123,7 @@ class Worker(Generic[T]):
                 has_warned = False
             elif not has_warned and await self._is_queue_full():
                 has_warned = True
-                logger.warning(
+                self.log.warning(
                     'all %d slot(s) of a worker wait in put() for their own queue, which has '
                     'reached its max_size. Unless another worker makes room, they wait for ever: '
                     'put follow-up jobs into a second queue, or call configure(max_size=None)',
@@ -148,7 +149,7 @@ class Worker(Generic[T]):
         """Log what all slots may meet at once, at most once a second."""
         if self._loop.time() >= self._warned_at + 1:
             self._warned_at = self._loop.time()
-            logger.warning(text, error)
+            self.log.warning(text, error)
 
 
 class _Slot(Generic[T]):
@@ -164,10 +165,13 @@ class _Slot(Generic[T]):
     def __init__(self, worker: Worker[T]) -> None:
         self.find_puts: Callable[[], set[object]] = set  # the handler's calls for its own queue
         self._worker = worker
+        self._log = worker.log
         self._options = worker.options
         self._stop = worker.stop
         self._loop = asyncio.get_running_loop()
-        self._runner = Runner(worker.options, worker.attempt_limit, self._is_interrupted)
+        self._runner = Runner(
+            worker.options, worker.attempt_limit, worker.log, self._is_interrupted
+        )
         self._job: int | None = None  # the id, from the start of a job until it is reported
         self._attempt: asyncio.Task[Outcome] | None = None
         self._unreported: tuple[HeldJob[T], Outcome] | None = None
@@ -204,7 +208,9 @@ class _Slot(Generic[T]):
 
     async def _run(self) -> None:
         """Work with one lease after another."""
-        self.find_puts = track_calls(self._worker.queue.put)
+        self.find_puts = track_calls(
+            self._worker.queue.put, also=['put_many'], attempt=end_of_attempt
+        )
         while not self._stop.is_set:
             try:
                 await self._hold_lease()
@@ -221,7 +227,7 @@ class _Slot(Generic[T]):
         elif self._job is None:
             self._worker.warn('a worker goes on waiting for jobs: %s', error)
         else:
-            logger.warning('job %d may run again: %s', self._job, error, exc_info=error)
+            self._log.warning('job %d may run again: %s', self._job, error, exc_info=error)
 
     async def _hold_lease(self) -> None:
         """Work with a new lease, and wait for its last report if that is left over.
@@ -237,7 +243,7 @@ class _Slot(Generic[T]):
             await self._wait_for_last_report(error)
         except asyncio.CancelledError:
             if self._last_report is not None:
-                await try_briefly(self._last_report, self._job)
+                await try_briefly(self._log, self._last_report, self._job)
             raise
 
     async def _wait_for_last_report(self, loss: LeaseLost) -> None:
@@ -250,7 +256,7 @@ class _Slot(Generic[T]):
         self._warn_of(loss)
         self._job = None
         if self._stop.is_set:  # the handler was interrupted, so no work is saved by waiting
-            await try_briefly(self._last_report, None)
+            await try_briefly(self._log, self._last_report, None)
             return
         with suppress(LeaseLost):  # then the end of the lease has failed the attempt
             await self._within_limit(self._last_report)
@@ -258,7 +264,7 @@ class _Slot(Generic[T]):
         await limit.refresh()
         if limit.is_last(job.attempt, LOST):
             text = 'attempt %d of job %d has failed: %s'
-            logger.error(text, job.attempt, job.id, loss, exc_info=loss)
+            self._log.error(text, job.attempt, job.id, loss, exc_info=loss)
 
     async def _use(self, lease: Lease) -> None:
         """Work with a lease. It must end afterwards."""
@@ -270,7 +276,7 @@ class _Slot(Generic[T]):
                 report = self._report_last(lease, *self._unreported)
                 self._last_report = end_lease_after(self._worker.queue, lease, report)
             elif self._stop.is_set:  # a claim may be on its way
-                await try_briefly(self._source.release(lease, RETURNED), self._job)
+                await try_briefly(self._log, self._source.release(lease, RETURNED), self._job)
             raise
 
     async def _within_limit(self, work: Awaitable[None]) -> None:
@@ -282,7 +288,7 @@ class _Slot(Generic[T]):
         except TimeoutError as error:
             if not limit.expired():
                 raise
-            log_lost_report(self._job, error)
+            log_lost_report(self._log, self._job, error)
         finally:
             self._limit = None
 
@@ -352,5 +358,5 @@ class _Slot(Generic[T]):
                 'the work was done, but its result cannot be kept. Return JSON values within '
                 f'1 MiB, such as dataclasses.asdict(result) for a dataclass ({error})'
             )
-            logger.exception('job %d has failed: %s', job.id, failure)
+            self._log.exception('job %d has failed: %s', job.id, failure)
         return await send(lease, job, outcome_of(failure, self._options.retry))

@@ -1,12 +1,12 @@
 """How a slot takes its jobs from the queue, and reports on them."""
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
+from traceback import format_exception_only
 from typing import TYPE_CHECKING, Generic, NamedTuple, Protocol, TypeVar
 
 from consensual import (
@@ -22,7 +22,7 @@ from consensual import (
 )
 from consensual.collections.jobs import DONE, RETURNED, Assignment, Outcome, Report, Retry
 from consensual.collections.worker.options import Stop
-from consensual.collections.worker.outcomes import LOST, Postponement
+from consensual.collections.worker.outcomes import LOST, Postponement, QueueLog
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
@@ -34,9 +34,6 @@ MAX_BATCH = 128
 
 RELEASE_TIME = 2.0
 """Seconds for which a caller that is leaving tries to report on its job."""
-
-
-logger = logging.getLogger('consensual')
 
 
 class HeldJob(NamedTuple, Generic[T]):
@@ -162,7 +159,7 @@ class ExchangeSource(JobSource[T]):
         self, lease: Lease, token: int, outcome: Outcome, *, is_last: bool = False
     ) -> Assignment[T] | None:
         goes_on = not is_last and not self._stop.is_set
-        [job] = await self._exchange([(lease, token)], outcome, goes_on=goes_on)
+        [job] = await _pack(self._exchange, [(lease, token)], outcome, goes_on)
         return job
 
     async def _exchange_in_batch(
@@ -202,9 +199,23 @@ class ExchangeSource(JobSource[T]):
         if len(done) == len(reports):
             return await self._exchange(done, None, goes_on=goes_on)
         try:
-            return await self._report(reports, goes_on=goes_on)
+            return await _pack(self._report, reports, goes_on)
         except (InvalidParameters, ProcessorFailed, UnknownAction) as error:
             raise _SpoiltBatch from error
+
+
+def _pack(command: Callable[..., Awaitable[T]], *arguments: object) -> Awaitable[T]:
+    """Return the call of a command with results of handlers. Raises only `InvalidParameters`.
+
+    A call packs its arguments before it is awaited. That runs their code, such as `__repr__`.
+    """
+    try:
+        return command(*arguments)
+    except InvalidParameters:
+        raise
+    except (Exception, asyncio.CancelledError) as error:
+        text = ''.join(format_exception_only(error)).strip()
+        raise InvalidParameters(f'packing it raised {text}') from error
 
 
 async def read_held(queue: 'Queue[T]', lease: Lease) -> HeldJob[T] | None:
@@ -233,14 +244,16 @@ async def release(queue: 'Queue[T]', lease: Lease, outcome: Outcome) -> None:
         try:
             await retry_temporary(postpone)
         except UnknownAction:
-            logger.warning('until protocol version 5 is active, attempts count at the quota, too')
+            QueueLog(queue).warning(
+                'until protocol version 5 is active, attempts count at the quota, too'
+            )
             outcome = Outcome('failed', error=outcome.error, retry=outcome.retry)
         else:
             return
-    await retry_temporary(partial(queue.consensual_release, lease, outcome))
+    await retry_temporary(partial(_pack, queue.consensual_release, lease, outcome))
 
 
-async def try_briefly(report: Awaitable[None], job: int | None) -> None:
+async def try_briefly(log: QueueLog, report: Awaitable[None], job: int | None) -> None:
     """Wait for a report if that is quick. Otherwise the end of the lease returns the job.
 
     job: its id, for the log; None if the lease is not known to hold one.
@@ -249,15 +262,15 @@ async def try_briefly(report: Awaitable[None], job: int | None) -> None:
         async with asyncio.timeout(RELEASE_TIME):
             await report
     except UnknownAction as error:
-        logger.warning('a job goes back without its retry policy: %s', error)
+        log.warning('a job goes back without its retry policy: %s', error)
     except (ConsensualError, TimeoutError) as error:
-        log_lost_report(job, error)
+        log_lost_report(log, job, error)
 
 
-def log_lost_report(job: int | None, error: Exception) -> None:
+def log_lost_report(log: QueueLog, job: int | None, error: Exception) -> None:
     """Warn that the queue may not know the outcome of a job, if there is one."""
     if job is not None:
-        logger.warning(
+        log.warning(
             'job %d may run again, or count as failed, because its report was not confirmed: %s',
             job,
             str(error) or f'no response within {RELEASE_TIME:g} s',
