@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
+from math import isnan, nan
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
@@ -34,6 +35,7 @@ LOADS = {
     'add': Load('a command, one of 256', 'add', 256, 2048),
     'put': Load('`put`', 'put', 256, 2048),
     'key': Load('`put(key=)`', 'key', 256, 2048),
+    'many': Load('a job in `put_many` of 256', 'many', 256, 2048),
     'work': Load('a job in `work`', 'work', 256, 2048),
     'result': Load('a job with a result', 'result', 256, 1024),
 }
@@ -72,7 +74,10 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 
 
 def measure(load: Load, checkout: Path, meter: str = 'counts') -> dict[str, Any]:
-    """Return the figures of one operation, from a new process with that checkout's library."""
+    """Return the figures of one operation, from a new process with that checkout's library.
+
+    The result is empty if that library lacks the operation.
+    """
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, 'consensual').symlink_to(checkout.resolve() / 'consensual')
         paths = os.pathsep.join([folder, str(ROOT)])
@@ -96,9 +101,7 @@ def print_counts(loads: list[Load], earlier: Path | None, functions: int) -> Non
         profiles[load.title] = now['functions']
         cells = format_counts(now)
         if earlier is not None:
-            before = measure(load, earlier)
-            cells += format_counts(before)
-            cells.append(f'{100 * now["bytecodes"] / before["bytecodes"]:.0f} %')
+            cells += format_comparison(now, measure(load, earlier))
         print(f'| {load.title} | {" | ".join(cells)} |', flush=True)
     if not functions:
         return
@@ -112,6 +115,12 @@ def format_counts(counts: dict[str, Any]) -> list[str]:
     return [format(counts[name], style) for name, style in FORMATS.items()]
 
 
+def format_comparison(now: dict[str, Any], before: dict[str, Any]) -> list[str]:
+    if not before:
+        return [''] * (len(FORMATS) + 1)
+    return [*format_counts(before), f'{100 * now["bytecodes"] / before["bytecodes"]:.0f} %']
+
+
 def print_times(loads: list[Load], earlier: Path, pairs: int) -> None:
     print('\n| operation | CPU time, µs | earlier | ratio in each pair |\n|---|---:|---:|---:|')
     for load in loads:
@@ -121,7 +130,10 @@ def print_times(loads: list[Load], earlier: Path, pairs: int) -> None:
         turns = [(ROOT, now), (earlier, before)]
         for _ in range(pairs):
             for checkout, times in turns:
-                times.append(measure(longer, checkout, 'time')['microseconds'])
+                times.append(measure(longer, checkout, 'time').get('microseconds', nan))
             turns.reverse()
+        if isnan(before[0]):
+            print(f'| {load.title} | {median(now):.0f} | | |', flush=True)
+            continue
         ratios = format_values([new / old for new, old in zip(now, before, strict=True)])
         print(f'| {load.title} | {median(now):.0f} | {median(before):.0f} | {ratios} |', flush=True)

@@ -5,7 +5,7 @@ durably done before it starts the next. In the batch forms, as in `work`, one re
 jobs that are complete, and takes as many. A run counts only if each job came exactly once.
 
 A whole job includes its `put`: as many tasks first add the backlog, each one job at a time. In the
-batch forms, one request adds a job for each of them.
+batch forms, as with `put_many`, one request adds a job for each of them.
 
 The systems take turns, each time with new servers. One that is not installed is left out.
 """

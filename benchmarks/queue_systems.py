@@ -147,7 +147,14 @@ class Consensual(System):
         if 'work' in forms:
             with_keys = partial(produce_singly, self.put_with_key)
             forms['work, key and result'] = with_keys, self.drain_by_work
+        if hasattr(Queue, 'put_many'):
+            forms['work, put_many'] = self.produce_in_batches, self.drain_by_work
         return forms
+
+    async def produce_in_batches(self, producers: int, items: list[str]) -> None:
+        size = min(producers, 1000)  # the limit of a call
+        for start in range(0, len(items), size):
+            await self.produced.put_many(items[start : start + size])
 
     async def put_with_key(self, _producer: int, item: str) -> None:
         await self.produced.put(item, key=item[-16:], keep=3600)

@@ -63,6 +63,17 @@ class Loads:
         keys = map(str, count())
         await self._measure_calls(lambda _: jobs.put(ITEM, key=next(keys)))
 
+    async def many(self) -> None:
+        """Add one job for each caller by each call."""
+        if not hasattr(Queue, 'put_many'):  # an earlier release
+            print('{}')
+            return
+        items = [ITEM] * self.callers
+        await self.state.jobs.put_many(items)
+        with self.meter:
+            for _ in range(self.times // self.callers):
+                await self.state.jobs.put_many(items)
+
     async def work(self) -> None:
         await self._measure_jobs(keep=0.0)
 
@@ -119,7 +130,6 @@ def reporting(meter: str, leader: Cluster, times: int) -> Iterator[None]:
         yield
     figures['commands'] = (leader.node.status.last_count - before) / times
     print(json.dumps(figures))
-    logging.disable(logging.WARNING)  # the nodes lose each other as they stop
 
 
 async def main(meter: str, operation: str, callers: int, times: int) -> None:
@@ -136,6 +146,7 @@ async def main(meter: str, operation: str, callers: int, times: int) -> None:
         leader = next(each for each in clusters if each.node.status.role == 'leader')
         loads = Loads(client, state, callers, times, reporting(meter, leader, times))
         await getattr(loads, operation)()
+        logging.disable(logging.WARNING)  # the nodes lose each other as they stop
 
 
 if __name__ == '__main__':

@@ -12,7 +12,7 @@ from benchmarks import queue
 def test_queue_benchmark_measures_both_forms(tmp_path: Path, capsys) -> None:
     options = '--systems consensual --runs 1 --seconds 0.01 --workers 2 --clients 8 --samples 3'
     assert queue.main([*options.split(), '--directory', str(tmp_path)]) == 0
-    rows = re.findall(
-        r'^\| consensual, (take|work) \| [0-9]', capsys.readouterr().out, re.MULTILINE
-    )
+    output = capsys.readouterr().out
+    assert re.search(r'consensual, work, put_many \| [0-9]', output)
+    rows = re.findall(r'^\| consensual, (take|work) \| [0-9]', output, re.MULTILINE)
     assert rows == ['take', 'work'] * len(queue.TABLES)
