@@ -1,8 +1,8 @@
 """Simulates a pipeline of queues at tiny limits, with clients and random faults.
 
 It checks one rule: a limit stops producers, never the work that would free it. Producers outrun the
-workers, whose handlers put jobs into later queues. When faults and producers stop, every accepted
-job must end, every `wait` must return, and the quota must become free.
+workers, whose handlers put one or several jobs into later queues. When faults and producers stop,
+every accepted job must end, every `wait` must return, and the quota must become free.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 from msgspec import Struct
 
-from consensual import ClusterError, OutcomeUnknown, TooManyWaiting, with_timeout
+from consensual import ClusterError, OutcomeUnknown, QuotaExceeded, TooManyWaiting, with_timeout
 from consensual.collections import FailJob, Queue, Retry, current_delivery
 from consensual.raft.errors import NodeStopped, Overloaded, ProcessorFailed, StorageError
 from consensual.testing.deployment.journal import OnPurpose
@@ -39,6 +39,18 @@ STAGES = 3
 ROUTES = (0, 1, 2), (0, 1), (0, 2), (1, 2), (2,)
 """The queues that an order can pass. No route leads back, so no worker waits for itself."""
 
+FAN_OUT = 3
+"""The most jobs that one handler puts."""
+
+PATIENCE = 300.0
+"""Seconds for which a handler must wait for room, once it has put a job into that queue."""
+
+SMALL_JOB = 650
+"""More bytes than a job counts without padding, key and `keep`."""
+
+TIMEOUT = 2.0
+"""The seconds for a call. A slow job takes longer."""
+
 KEEP = 20.0
 """The most seconds for which a result is kept."""
 
@@ -55,7 +67,8 @@ class Order:
     """The item of a job.
 
     route: the number of its queue, and those of the queues that follow.
-    fate: 'succeeds', 'fails once' in each queue, or 'is hopeless' in the last one.
+    fate: 'succeeds', 'is slow', 'fails once' in each queue, or 'is hopeless' in the last one.
+    fan_out: 'put' or 'put_many' if its handler splits it into several jobs by that command.
     """
 
     name: str
@@ -65,6 +78,7 @@ class Order:
     keep: float = 0.0
     result_size: int = 0
     padding: str = ''
+    fan_out: str = ''
 
     @property
     def job(self) -> tuple[str, int]:
@@ -142,7 +156,7 @@ def run_pipeline(seed: int, seconds: float, trace: Path | None = None) -> Report
         seed=seed,
         snapshot_every=50,
         write_time=0.005,
-        timeout=2.0,
+        timeout=TIMEOUT,
         quota=limits.quota,
         is_traced=trace is not None,
     )
@@ -185,6 +199,7 @@ class _Callers:
             keep=random.choice((0.0, 1.0, KEEP, KEEP)),
             result_size=random.choice((0, 0, self._limits.quota // 8)),
             padding='x' * random.choice((0, 500, 2000)),
+            fan_out=random.choices(('', 'put', 'put_many'), (12, 1, 2))[0],
         )
 
     async def put(
@@ -247,14 +262,42 @@ class _Callers:
 
     async def _handle(self, plant: Plant, order: Order) -> str:
         await asyncio.sleep(self._random.choice((0.01, 0.1, 0.5)))
+        if order.fate == 'is slow':
+            await asyncio.sleep(1.5 * TIMEOUT)
         if order.fate == 'fails once' and current_delivery().attempt == 1:
             raise OnPurpose
         if len(order.route) > 1:
-            await self.put(plant, replace(order, route=order.route[1:]))
+            await self._pass_on(plant, order)
         self.ended.add(order.job)
         if order.must_fail:
             raise FailJob('on purpose')
         return order.result
+
+    async def _pass_on(self, plant: Plant, order: Order) -> None:
+        pieces = [Order(f'{order.name}.{number}', order.route[1:2]) for number in range(FAN_OUT)]
+        share = self._limits.quota // 8 // STAGES
+        batch = pieces[: share // SMALL_JOB]  # one call stays below the share, as the guide says
+        if order.fan_out == 'put':
+            await self._put_one_by_one(plant, pieces, share)
+        elif order.fan_out == 'put_many' and batch:
+            await _queues_of(plant)[order.route[1]].put_many(batch)
+            self.accepted.update(piece.job for piece in batch)
+        else:
+            await self.put(plant, replace(order, route=order.route[1:]))
+
+    async def _put_one_by_one(self, plant: Plant, pieces: list[Order], share: int) -> None:
+        """Put jobs whose first fills its queue's share for longer than the timeout of the next."""
+        first, *others = pieces
+        await self.put(plant, replace(first, fate='is slow', padding='x' * share))
+        clock = asyncio.get_running_loop().time
+        began_at = clock()
+        try:
+            for piece in others:
+                await self.put(plant, piece)
+        except Overloaded as error:
+            if isinstance(error.__cause__, QuotaExceeded) and clock() < began_at + PATIENCE:
+                self._report('fan_out_is_not_repeated', f'after {first.job}: {error!r}')
+            raise
 
 
 class _Run:

@@ -14,6 +14,14 @@ FULL_QUEUES = (
         soak='pipelines',
     ),
     Mutant(
+        'fan_out_starts_again',
+        Edit('../_handles/quota.py', 'return attempt if has_added else None', 'return None'),
+        'a handler that has put a job waits for room for its next one',
+        30,
+        breaks='fan_out_is_not_repeated',
+        soak='pipelines',
+    ),
+    Mutant(
         'kept_results_ignore_the_quota',
         Edit(RESULTS, '_make_room(queue, kept.size)', 'pass'),
         'kept results give way before they exceed the quota by a quarter',
