@@ -9,7 +9,7 @@ from heapq import heapify, heappop, heappush
 from math import inf
 from typing import TYPE_CHECKING, Literal, TypeVar
 
-from consensual import ConsensualError, Context, context, estimate_size
+from consensual import ConsensualError, Context, context
 from consensual.collections import results, room
 from consensual.collections.jobs import Job, JobStatus, Notes, Outcome, Retry
 from consensual.collections.legacy import has_ledger
@@ -39,9 +39,7 @@ def add(
 ) -> int:
     """Add a new job, and return its id; see `Queue.put`."""
     number = max(queue.last_id, _lowest_id(now)) + 1
-    size = estimate_size(queue, jobs={number: job})
-    if size and delay > 0:
-        size += room.TIMER_SIZE
+    size = room.size_of_job(queue, number, job, is_delayed=delay > 0)
     _offer(queue, number, job, delay)
     queue.last_id = number
     job.size += size
@@ -51,7 +49,7 @@ def add(
     if key is not None:
         _open_counted_notes(queue, number).key = key
         queue.consensual_ledger.keys[key] = number
-        room.charge(queue, job, 2 * len(key.encode()))
+        room.charge(queue, job, room.size_of_key(key))
     return number
 
 
@@ -65,7 +63,7 @@ def add_many(
     first = max(queue.last_id, _lowest_id(now)) + 1
     jobs = {number: Job(item, priority) for number, item in enumerate(items, first)}
     for number, job in jobs.items():  # first: the class of an item can raise
-        job.size = estimate_size(queue, jobs={number: job})
+        job.size = room.size_of_job(queue, number, job)
     for number, job in jobs.items():
         enqueue(queue, number, job, 0)
         queue.last_id = number

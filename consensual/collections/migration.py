@@ -79,12 +79,10 @@ def count_anew(queue: 'Queue[T]') -> None:
 
 def _estimate(queue: 'Queue[T]', number: int, job: Job[T]) -> int:
     """Return what the steps in `lifecycle` would have charged for a job."""
-    size = estimate_size(queue, jobs={number: Job(job.item, job.priority)})
     notes = read_notes(queue, number)
     is_delayed_by_put = number in queue.delayed and not job.attempts and not notes.refusals
-    if is_delayed_by_put:
-        size += room.TIMER_SIZE
+    as_new = Job(job.item, job.priority)
+    size = room.size_of_job(queue, number, as_new, is_delayed=is_delayed_by_put)
     if notes.is_from_put:
-        key = notes.key or ''
-        size += room.NOTES_SIZE + 2 * len(key.encode())
+        size += room.NOTES_SIZE + room.size_of_key(notes.key or '')
     return size + room.size_of_error(notes)

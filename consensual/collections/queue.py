@@ -127,13 +127,16 @@ class Queue(Generic[T]):
     max_size: `put` waits while the queue has this many jobs, apart from failed ones.
     max_attempts: a job that was delivered this often is moved to the failed ones. None: never.
         A worker's `Retry.attempts` replaces it.
-    retry_delay: the least seconds between two attempts of a job, unless `RetryJob` names others.
+    retry_delay: the shortest pause between two attempts of a job, in seconds. It does not apply if
+        the handler raises `RetryJob`.
     """
 
     max_size: int | None = None
     max_attempts: int | None = 5
     retry_delay: float = 0.0
 
+    # These fields must not move, not even to a base class: `objects.upgrades.ready_parts` finds the
+    # protocol version of a field by the class that declares it.
     # Each job is in `failed`, or in `jobs` and in exactly one of `ready`, `delayed` and `taken`.
     jobs: dict[int, Job[T]] = field(default_factory=dict)
     ready: list[tuple[int, int]] = field(default_factory=list)  # a heap of (priority, id)

@@ -14,7 +14,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
-from consensual import Context, SharedQuota, context, quota_of
+from consensual import Context, SharedQuota, context, estimate_size, quota_of
 from consensual.collections import legacy
 from consensual.collections.jobs import Job, Notes, Tallies, Tally
 
@@ -99,22 +99,34 @@ def _find_objection(queue: 'Queue[T]', quota: SharedQuota, *, is_direct: bool) -
     total['other'] = quota.used - sum(each.consensual_size for each in queues)
     if total.total() < quota.limit:  # a sum has drifted
         return None
+    largest = max(ADVICE, key=lambda content: total[content])
+
     reserve = quota.limit * RESERVE
     share = reserve / len(queues)
-    if own['jobs'] < share:
-        excess = total.total() - total['results'] - quota.limit
-        if excess < reserve:
-            return None
-        # Now only the share bounds the memory. Failed jobs would evade that, and so would `direct`,
-        # whose command may go on to add to any other part.
-        has_many_failed = total['failed'] >= quota.limit * FAILED_LIMIT
-        if has_many_failed and own['jobs'] + own['failed'] >= share:
-            return f'{ADVICE["failed"]} {MORE_MEMORY}'
-        # Errors grow without a producer, and only the work on their jobs frees them.
-        if not is_direct or excess - sum(map(_measure_errors, queues)) < reserve:
-            return None
-    largest = max(ADVICE, key=lambda content: total[content])
-    return f'{ADVICE[largest]} {MORE_MEMORY}'
+    has_filled_share = own['jobs'] >= share
+    if has_filled_share:
+        return _advise(largest)
+
+    used_reserve = total.total() - total['results'] - quota.limit  # results have their own ceiling
+    if used_reserve < reserve:
+        return None
+
+    # The reserve is gone, for example by one large job. This queue still gets its share, or its
+    # pipeline would stand still. But two things could grow through a share for ever.
+    # First, failed jobs: each leaves the share, and makes room for the next.
+    has_many_failed = total['failed'] >= quota.limit * FAILED_LIMIT
+    if has_many_failed and own['jobs'] + own['failed'] >= share:
+        return _advise('failed')
+
+    # Second, `direct`: its command may go on to add to any other part. Errors do not count against
+    # it, because they grow without a producer, and only the work on their jobs frees them.
+    if is_direct and used_reserve - sum(map(_measure_errors, queues)) >= reserve:
+        return _advise(largest)
+    return None
+
+
+def _advise(content: Content) -> str:
+    return f'{ADVICE[content]} {MORE_MEMORY}'
 
 
 def admit_error(queue: 'Queue[T]') -> bool:
@@ -145,6 +157,22 @@ def find_queues(quota: SharedQuota) -> list['Queue[Any]']:
 
 
 # Counting.
+
+
+def size_of_job(queue: 'Queue[T]', number: int, job: Job[T], *, is_delayed: bool = False) -> int:
+    """Return the bytes that a new job counts without notes; 0 if its queue is not counted.
+
+    Notes add `NOTES_SIZE` and `size_of_key`, and failed attempts add `size_of_error`.
+    """
+    size = estimate_size(queue, jobs={number: job})
+    if size and is_delayed:
+        size += TIMER_SIZE
+    return size
+
+
+def size_of_key(key: str) -> int:
+    """Return the bytes that a key counts. It is in the job's notes, and in `Ledger.keys`."""
+    return 2 * len(key.encode())
 
 
 def count(queue: 'Queue[T]', job: Job[T], *, is_failed: bool = False) -> None:

@@ -54,12 +54,12 @@ def estimate_size(part: object, /, **values: object) -> int:
 
     values: each has the name and the type of an attribute, as in `estimate_size(self, log=[line])`.
     """
-    place = ReplicatedPart.find(part)
-    if place is None or place.quota is None:
+    replicated = ReplicatedPart.find(part)
+    if replicated is None or replicated.quota is None:
         return 0
     size = 0
     for name, value in values.items():
-        size += place.quota.estimate(place, name, value)
+        size += replicated.quota.estimate(replicated, name, value)
     return size
 
 
@@ -72,9 +72,9 @@ def within_quota(part: object, /) -> bool:
     A command that was within the quota stays so until its end. Timers and handlers with
     `on_lease_end` are never refused, because they have no caller who could try again.
     """
-    place = ReplicatedPart.find(part)
-    if place is not None and place.quota is not None:
-        place.quota.check(place)
+    replicated = ReplicatedPart.find(part)
+    if replicated is not None and replicated.quota is not None:
+        replicated.quota.check(replicated)
     return True
 
 
@@ -84,19 +84,19 @@ def quota_of(part: object, /) -> 'SharedQuota | None':
     Use it in a condition or command, and do not store it. The result is None without a limit, and
     outside of a cluster.
     """
-    place = ReplicatedPart.find(part)
-    if place is None or place.quota is None:
+    replicated = ReplicatedPart.find(part)
+    if replicated is None or replicated.quota is None:
         return None
-    return place.quota.shares.get(place)
+    return replicated.quota.views.get(replicated)
 
 
 class SharedQuota:
     """The quota as one part sees it; the same on all nodes."""
 
-    def __init__(self, quota: 'ObjectQuota', place: ReplicatedPart, limit: int) -> None:
+    def __init__(self, quota: 'ObjectQuota', part: ReplicatedPart, limit: int) -> None:
         self._limit = limit
         self._quota = quota
-        self._place = place
+        self._part = part
 
     @property
     def limit(self) -> int:
@@ -123,7 +123,7 @@ class SharedQuota:
 
         find_objection: returns None to admit the command, or the advice for `QuotaExceeded`.
         """
-        self._quota.check(self._place, find_objection)
+        self._quota.check(self._part, find_objection)
 
 
 class ObjectQuota:
@@ -133,7 +133,7 @@ class ObjectQuota:
     refusals: the checks that have failed in this process, in commands and in conditions.
     is_needed: a part of this node's version has a `QuotaUsage`.
     parts: those that count in the active version, in the order of their paths.
-    shares: the result of `quota_of` for each of them.
+    views: the result of `quota_of` for each of them.
     is_in_condition: a condition runs before its command, or for a caller that waits.
     handler: that of the command that sets the limit. Only `Operations.administer` can send it.
     """
@@ -143,7 +143,7 @@ class ObjectQuota:
         self.refusals = 0
         self.protocol_version = 1
         self.parts: list[ReplicatedPart] = []
-        self.shares: dict[ReplicatedPart, SharedQuota] = {}
+        self.views: dict[ReplicatedPart, SharedQuota] = {}
         self.is_in_condition = False
         self._declared = [
             (part, name)
@@ -173,13 +173,13 @@ class ObjectQuota:
         self.parts = sorted(counted, key=attrgetter('path'))
         for part, _ in self._declared:
             part.quota = self if part in counted else None
-        self._update_shares()
+        self._update_views()
 
-    def _update_shares(self) -> None:
+    def _update_views(self) -> None:
         if self.limit is None or self.protocol_version < RESERVE_PROTOCOL:
-            self.shares = {}
+            self.views = {}
         else:
-            self.shares = {part: SharedQuota(self, part, self.limit) for part in self.parts}
+            self.views = {part: SharedQuota(self, part, self.limit) for part in self.parts}
 
     def _find_downgrade(self, part: ReplicatedPart, name: str) -> Downgrade | None:
         return None if self._schema is None else self._schema.find_downgrade(part.prefix + name)
@@ -188,7 +188,7 @@ class ObjectQuota:
         """Replace the limit, by a command, a snapshot or a reset."""
         self.limit = limit
         self._admitted = 0
-        self._update_shares()
+        self._update_views()
 
     @property
     def used(self) -> int:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from consensual import (
     ClusterError,
@@ -152,6 +152,18 @@ class Worker(Generic[T]):
             self.log.warning(text, error)
 
 
+class _LastReport(NamedTuple, Generic[T]):
+    """A report that was not confirmed when the block of its lease was cancelled.
+
+    task: sends it. It outlasts the block, and the lease is released only after it.
+    was_interrupted: the handler was cancelled, so it has no outcome of its own.
+    """
+
+    task: asyncio.Task[None]
+    job: HeldJob[T]
+    was_interrupted: bool
+
+
 class _Slot(Generic[T]):
     """Takes one job after another.
 
@@ -175,7 +187,7 @@ class _Slot(Generic[T]):
         self._job: int | None = None  # the id, from the start of a job until it is reported
         self._attempt: asyncio.Task[Outcome] | None = None
         self._unreported: tuple[HeldJob[T], Outcome] | None = None
-        self._last_report: asyncio.Task[None] | None = None  # it outlasts the block of its lease
+        self._last_report: _LastReport[T] | None = None
         self._is_grace_over = False
         self._limit: asyncio.Timeout | None = None  # see `_within_limit`
 
@@ -239,45 +251,49 @@ class _Slot(Generic[T]):
         try:
             async with cluster_of(self._worker.queue).lease(ttl=self._options.ttl) as lease:
                 await self._use(lease)
-        except LeaseLost as error:
-            await self._wait_for_last_report(error)
+        except LeaseLost as loss:
+            report = self._last_report
+            if report is None:
+                raise
+            if report.was_interrupted:
+                await self._give_up_attempt(report, loss)
+            else:  # the handler has ended by itself, and its report saves a repetition
+                await self._within_limit(report.task)
         except asyncio.CancelledError:
             if self._last_report is not None:
-                await try_briefly(self._log, self._last_report, self._job)
+                await try_briefly(self._log, self._last_report.task, self._job)
             raise
-
-    async def _wait_for_last_report(self, loss: LeaseLost) -> None:
-        if self._last_report is None or self._unreported is None:
-            raise loss
-        job, outcome = self._unreported
-        if outcome is not RETURNED:
-            await self._within_limit(self._last_report)
-            return
-        self._warn_of(loss)
-        self._job = None
-        if self._stop.is_set:  # the handler was interrupted, so no work is saved by waiting
-            await try_briefly(self._log, self._last_report, None)
-            return
-        with suppress(LeaseLost):  # then the end of the lease has failed the attempt
-            await self._within_limit(self._last_report)
-        limit = self._worker.attempt_limit
-        await limit.refresh()
-        if limit.is_last(job.attempt, LOST):
-            text = 'attempt %d of job %d has failed: %s'
-            self._log.error(text, job.attempt, job.id, loss, exc_info=loss)
 
     async def _use(self, lease: Lease) -> None:
         """Work with a lease. It must end afterwards."""
         self._source = await self._worker.find_source(lease)
         try:
             await self._within_limit(self._take_jobs(lease))
-        except asyncio.CancelledError:
+        except asyncio.CancelledError:  # by a stop, or by the loss of the lease
             if self._unreported is not None:
-                report = self._report_last(lease, *self._unreported)
-                self._last_report = end_lease_after(self._worker.queue, lease, report)
+                job, outcome = self._unreported
+                sending = self._report_last(lease, job, outcome)
+                task = end_lease_after(self._worker.queue, lease, sending)
+                self._last_report = _LastReport(task, job, was_interrupted=outcome is RETURNED)
             elif self._stop.is_set:  # a claim may be on its way
                 await try_briefly(self._log, self._source.release(lease, RETURNED), self._job)
             raise
+
+    async def _give_up_attempt(self, report: _LastReport[T], loss: LeaseLost) -> None:
+        """Log that a lost lease has interrupted the handler, and wait until the queue knows."""
+        self._warn_of(loss)
+        self._job = None
+        if self._stop.is_set:  # no work is saved by waiting
+            await try_briefly(self._log, report.task, None)
+            return
+        with suppress(LeaseLost):  # then the end of the lease has failed the attempt
+            await self._within_limit(report.task)
+        job = report.job
+        limit = self._worker.attempt_limit
+        await limit.refresh()
+        if limit.is_last(job.attempt, LOST):
+            text = 'attempt %d of job %d has failed: %s'
+            self._log.error(text, job.attempt, job.id, loss, exc_info=loss)
 
     async def _within_limit(self, work: Awaitable[None]) -> None:
         """Wait for work with reports, until the time that `interrupt` sets for them."""
@@ -338,7 +354,7 @@ class _Slot(Generic[T]):
 
     async def _report_last(self, lease: Lease, job: HeldJob[T], outcome: Outcome) -> None:
         if outcome is RETURNED and not self._stop.is_set:
-            outcome = LOST
+            outcome = LOST  # only a stop returns a job without counting its attempt
         await self._report(self._source.report_last, lease, job, outcome)
 
     async def _report(
