@@ -205,8 +205,9 @@ async def _finds_room_for_handler(backend: Backend, action: str, deadline: float
     # A plain handler calls by a blocking handle, which may have another event loop than its worker.
     end = wrap_future(run_coroutine_threadsafe(wait([attempt]), attempt.get_loop()))
     room = create_task(_wait_for_room(backend, action))
+    either: list[Future[Any]] = [end, room]
     try:
-        await wait([end, room], timeout=seconds, return_when=FIRST_COMPLETED)
+        await wait(either, timeout=seconds, return_when=FIRST_COMPLETED)
         return room.done() and room.result()
     finally:
         end.cancel()
