@@ -49,10 +49,15 @@ STORE_COPIES = 4
 Beside the data, a node holds a log of the size of its snapshot, where binary values are longer."""
 
 STORE_COPIES_IN_PROTOCOL_3 = 12
-"""Members may still keep their snapshots in memory, and have no budgets."""
+"""Replaces `STORE_COPIES` while protocol version 3 is active.
 
-STORE_COPIES_IN_ALL = 8
-"""How many times it must fit into all memory, with which requests and responses grow."""
+Members of that release need more room: they hold their snapshots in memory, and do not limit the
+memory for requests."""
+
+STORE_COPIES_IN_WHOLE_MEMORY = 8
+"""How many times the store's quota must fit into the whole memory, including `STORE_RESERVE`.
+
+That reserve is too small for a large node, whose shares for requests and responses are larger."""
 
 LARGEST_STORE_QUOTA = 800_000_000
 """With its history, such a store fits into a snapshot of protocol version 3."""
@@ -101,7 +106,8 @@ class MemoryPlan:
     def store_quota(self, protocol_version: int) -> int:
         """Return the automatic quota of the key-value store while that version is active."""
         copies = STORE_COPIES_IN_PROTOCOL_3 if protocol_version == 3 else STORE_COPIES
-        fitting = min((self.limit - STORE_RESERVE) // copies, self.limit // STORE_COPIES_IN_ALL)
+        beside_reserve = (self.limit - STORE_RESERVE) // copies
+        fitting = min(beside_reserve, self.limit // STORE_COPIES_IN_WHOLE_MEMORY)
         return min(max(fitting, LEAST_QUOTA), LARGEST_STORE_QUOTA)
 
     def share_of_next_snapshot(self, last_size: int, *, is_streamed: bool) -> float:
