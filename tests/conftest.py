@@ -66,7 +66,7 @@ def _restore_logging() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _restore_signals() -> Iterator[None]:
-    """Undo the handlers of `serve`, which uvloop leaves installed when its loop is closed."""
+    """Undo the handlers of `serve`, which stay installed once it has got a signal."""
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     yield
     for number, handler in handlers.items():
