@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
+from itertools import product
 from os.path import realpath
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,6 +24,7 @@ from benchmarks.network_systems import (
     BULK,
     BY_JSON_API,
     CLIENT,
+    FAULTS,
     GRPC,
     HTTP,
     LOADS,
@@ -109,7 +111,8 @@ def main(arguments: Sequence[str]) -> int:
         rows = [row for row in rows if (RATE, row) in figures]
         print_rows([row for row in rows if issubclass(row.system, Servers)], figures)
         print_rows([row for row in rows if not issubclass(row.system, Servers)], figures)
-        print_ratios('as a multiple of etcd', RATIOS, figures)
+        if rows:
+            print_ratios('as a multiple of etcd', RATIOS, figures)
         print_short_runs(rows, figures, options.seconds)
         if options.trials:
             fail_over([each for each in systems if each.can_fail_over], directory, options.trials)
@@ -119,9 +122,9 @@ def main(arguments: Sequence[str]) -> int:
 def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog='python -m benchmarks network', description=__doc__)
     add = parser.add_argument
-    add('--runs', type=int, default=5, help='runs of each measurement; default 5')
+    add('--runs', type=int, default=5, help='runs of each load, 0 for failovers alone; default 5')
     add('--seconds', type=float, default=5.0, help='of a run, but half for 1 writer; default 5')
-    add('--trials', type=int, default=5, help='failovers of each system; default 5')
+    add('--trials', type=int, default=5, help='failovers of each system and kind; default 5')
     add('--systems', nargs='+', choices=SYSTEMS, default=[*SYSTEMS], help='default: all')
     add('--operations', nargs='+', choices=OPERATIONS, default=OPERATIONS, help='default: all')
     add(
@@ -169,15 +172,20 @@ def run(
 
 
 def fail_over(systems: Sequence[Any], directory: Path, trials: int) -> None:
-    """Kill leaders, in turns; print the time until a write is acknowledged again."""
-    durations: dict[Any, list[float]] = {system: [] for system in systems}
-    for _ in range(trials):
-        for system, seconds in durations.items():
-            with running(system, directory) as cluster:
-                seconds.append(cluster.fail_over())
-    print('\n| system | from killing the leader to the next write, s |\n|---|---:|')
-    for system, seconds in durations.items():
-        print(f'| {system.name} | {format_values(seconds)} |')
+    """Kill and freeze leaders, in turns; print the time until a write is acknowledged again.
+
+    Each system has its default timeouts. The writes go to both survivors, so the time in which a
+    client gives up a silent node is not included.
+    """
+    durations: dict[tuple[Any, str], list[float]] = defaultdict(list)
+    for _, fault, system in product(range(trials), FAULTS, systems):
+        with running(system, directory) as cluster:
+            durations[system, fault].append(cluster.fail_over(FAULTS[fault]))
+    headings = ' | '.join(f'from {fault} the leader to the next write, s' for fault in FAULTS)
+    print(f'\n| system | {headings} |\n|---|' + '---:|' * len(FAULTS))
+    for system in systems:
+        cells = ' | '.join(format_values(durations[system, fault]) for fault in FAULTS)
+        print(f'| {system.name} | {cells} |')
 
 
 def print_conditions(systems: Sequence[Any], directory: Path, options: argparse.Namespace) -> None:

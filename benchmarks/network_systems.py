@@ -6,11 +6,13 @@ import importlib.metadata
 import importlib.util
 import json
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.request
+from collections.abc import Callable
 from os import environ
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
@@ -47,6 +49,20 @@ ON_LEADER, ON_FOLLOWER = 'on the leader', 'on a follower'
 """Who makes the calls."""
 
 INSTALL_ETCD_CLIENT = 'apt-get install golang-go golang-etcd-server-dev'
+
+
+Fault = Callable[[subprocess.Popen[Any]], None]
+
+
+def freeze(process: subprocess.Popen[Any]) -> None:
+    """Stop a process. Its connections stay open, so its peers notice nothing but its silence."""
+    process.send_signal(signal.SIGSTOP)
+
+
+FAULTS: dict[str, Fault] = {'killing': subprocess.Popen.kill}
+"""What happens to the leader before a failover, by its word in the table."""
+if sys.platform != 'win32':
+    FAULTS['freezing'] = freeze
 
 
 @functools.cache
@@ -142,12 +158,12 @@ class Servers:
             )
         return self.clients[caller].call(operation, **parameters)
 
-    def fail_over(self) -> float:
-        """Write for a second, and kill the leader; return the seconds until the next write."""
+    def fail_over(self, fault: Fault) -> float:
+        """Write for a second, and let the leader fail; return the seconds until the next write."""
         self.call(HTTP, 'json_api', callers=16, seconds=1.0)
-        self.processes[self.leader].kill()
-        killed_at = time.monotonic()  # all processes of a host share this clock
-        return self.call(HTTP, 'probe') - killed_at
+        fault(self.processes[self.leader])
+        failed_at = time.monotonic()  # all processes of a host share this clock
+        return self.call(HTTP, 'probe') - failed_at
 
     def close(self) -> None:
         for client in self.clients.values():
@@ -296,15 +312,15 @@ class PySyncObj(Embedded):
     def version() -> str:
         return f'PySyncObj {importlib.metadata.version("pysyncobj")}'
 
-    def fail_over(self) -> float:
+    def fail_over(self, fault: Fault) -> float:
         self.call(ON_LEADER, 'write', callers=16, seconds=1.0)
         leader = self.leader()
         survivors = [worker for worker in self.workers if worker is not leader]
-        leader.process.kill()
-        killed_at = time.monotonic()
+        fault(leader.process)
+        failed_at = time.monotonic()
         for worker in survivors:
             worker.send('probe')
-        return min(worker.receive() for worker in survivors) - killed_at
+        return min(worker.receive() for worker in survivors) - failed_at
 
 
 class PySyncObjUnbatched(PySyncObj):

@@ -13,7 +13,10 @@ RESULTS = Path(__file__).with_name('results.md')
 PICTURE = Path(__file__).with_name('peers.svg')
 
 LOADS = '1 writer', '256 writers', '256 linearizable readers'
-FAILOVER = 'from killing the leader to the next write, s'
+FAILOVERS = {
+    'from killing the leader to the next write, s': 'killed process',
+    'from freezing the leader to the next write, s': 'silent host',
+}
 JOBS = 'empty jobs per second'
 WHOLE_JOBS = 'whole jobs per second'
 OURS = 'serve', 'Cluster', 'consensual'
@@ -49,9 +52,12 @@ def find_panels(page: str) -> Iterator[Panel]:
                 cells = {f'{row["system"]}, {row["caller"]}': row['per second'] for row in measured}
                 if cells:
                     yield Panel(f'Calls per second, {load}', cells)
-        elif FAILOVER in headings:
-            cells = {row['system']: row[FAILOVER] for row in rows}
-            yield Panel('Seconds for a failover (shorter is better)', cells)
+        elif headings[-1] in FAILOVERS:
+            for fault in headings[1:]:
+                cells = {row['system']: row[fault] for row in rows}
+                yield Panel(
+                    f'Seconds for a failover, {FAILOVERS[fault]} (shorter is better)', cells
+                )
         elif headings[0] in (JOBS, WHOLE_JOBS):
             title, *loads = headings
             for load in loads:

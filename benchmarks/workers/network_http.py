@@ -103,7 +103,7 @@ class LoadClient:
     async def probe(self) -> float:
         """Retry a write on the other nodes; return the time at which one is acknowledged.
 
-        A node may lose the writes that it forwards to the killed leader. It keeps those that arrive
+        A node may lose the writes that it forwards to the failed leader. It keeps those that arrive
         while no leader is known, so the pause between two attempts does not delay the result.
         """
         acknowledged: asyncio.Future[float] = asyncio.get_running_loop().create_future()

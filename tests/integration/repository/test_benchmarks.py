@@ -43,9 +43,10 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
         '| 256 writers by REST | `serve` | bare HTTP | ',
         '| 1 writer | `Cluster` | on a follower | ',
         '| 256 writers by `Client` | not measured |\n',
-        'to the next write, s |\n|---|---:|\n| `serve` | ',
+        'freezing the leader to the next write, s |\n|---|---:|---:|\n| `serve` | ',
     ):
         assert text in result.stdout
+    assert re.findall(r'failover, (\w+)', plot.draw(result.stdout)) == ['killed', 'silent']
 
 
 def test_run_on_a_busy_machine_is_marked_as_not_valid() -> None:
