@@ -1,10 +1,13 @@
 """A job that schedules its successor: each poll of a feed decides when the next one is due."""
 
+import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from consensual import command, direct
 from consensual.collections import Queue
+
+logger = logging.getLogger(__name__)
 
 
 @dataclass
@@ -21,7 +24,11 @@ class Feed:
 
 async def follow(feed: Feed, fetch: Callable[[], Awaitable[bool]]) -> None:
     async def poll(number: int) -> None:
-        has_news = await fetch()
+        try:
+            has_news = await fetch()
+        except Exception:  # a job that has failed for good would have no successor
+            logger.exception('the feed cannot be fetched')
+            has_news = False
         await feed.put_once(number + 1, delay=60 if has_news else 600)
 
     await feed.put_once(1, delay=0)

@@ -70,6 +70,23 @@ def test_job_has_one_successor_although_it_runs_again_after_that_one() -> None:
     assert minutes == [0, 1, 2, 11]
 
 
+def test_feed_is_polled_again_within_ten_minutes_of_each_failure() -> None:
+    minutes = []
+
+    async def fetch() -> bool:
+        minutes.append(round(simulation.now / 60))
+        raise ConnectionError
+
+    async def main(client: Client) -> None:
+        await follow(client.object(Feed), fetch)
+
+    with Simulation(Feed, seed=1, heartbeat=1, is_traced=False) as simulation:
+        simulation.start_cluster(1)
+        simulation.client('worker', main=main)
+        simulation.run(21 * 60)
+    assert minutes == [0, 10, 20]
+
+
 def test_span_of_each_job_is_a_child_of_its_producers(monkeypatch: pytest.MonkeyPatch) -> None:
     exporter = InMemorySpanExporter()
     provider = TracerProvider(shutdown_on_exit=False)
