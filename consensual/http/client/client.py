@@ -108,7 +108,12 @@ class Client(Handle):
         self._next_result = ClientWatches(dispatcher).next_result
         find_overtime = partial(_find_overtime, dispatcher.tracker)
         self._conditions = Conditions(
-            self._next_result, self._timeout, is_temporary, find_overtime, TRUST_TIME
+            self._next_result,
+            self._timeout,
+            is_temporary,
+            find_overtime,
+            TRUST_TIME,
+            describe_outage=partial(_describe_outage, dispatcher.tracker),
         )
         backend = _ClientBackend(self, dispatcher, self._timeout, self._conditions, self._make_name)
         super().__init__(backend)
@@ -322,6 +327,17 @@ def _find_overtime(tracker: LeaderTracker) -> float:
     if connection is None:
         return 0.0 if tracker.has_searched_all_nodes(0) else SHORTEST_ATTEMPT
     return 0.0 if connection.is_silent else SHORTEST_ATTEMPT
+
+
+def _describe_outage(tracker: LeaderTracker) -> str:
+    """See `Conditions`."""
+    connection = tracker.connection
+    if connection is not None and not connection.is_silent and connection.leader is not None:
+        return ''
+    details = tracker.connection_errors or 'check that a majority of the voters runs'
+    if tracker.has_lacked_leader(0):
+        return f'the client finds no leader: {details}'
+    return f'no node responds: {details}'
 
 
 def _parse_seed(seed: URL | str, schemes: Collection[str]) -> URL:

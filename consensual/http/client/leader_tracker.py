@@ -92,6 +92,7 @@ class LeaderTracker:
         self.cluster = ''
         self.ended_session = 0
         self._disconnected_since: float | None = None
+        self._leaderless_since: float | None = None
 
     @property
     def connection(self) -> ClientConnection | None:
@@ -111,6 +112,11 @@ class LeaderTracker:
         """Why the last attempts to connect failed, for each node that could not be reached."""
         errors = (health.last_error for health in self._nodes.values())
         return hide_credentials('; '.join(filter(None, errors)))
+
+    def has_lacked_leader(self, seconds: float) -> bool:
+        """Return whether the nodes that it has reached have known no leader for `seconds`."""
+        since = self._leaderless_since
+        return since is not None and get_running_loop().time() - since >= seconds
 
     def has_searched_all_nodes(self, seconds: float) -> bool:
         """Return whether there has been no connection for `seconds`, and all candidates failed."""
@@ -295,12 +301,15 @@ class LeaderTracker:
             self._has_update.clear()
             leader = self._leader_of(connection)
             if connection.leader is None:
+                if self._leaderless_since is None:
+                    self._leaderless_since = get_running_loop().time()
                 # There may be an election. If no leader is known soon, try another node.
                 if self._seeds == [connection.url]:
                     await self._look_behind(connection.url)
                 elif not await self._wait_for_update(NO_LEADER_TIMEOUT):
                     break
                 continue
+            self._leaderless_since = None
             self._nodes[connection.url].failures = 0
             await self._end_attempts(keep=leader)
             if leader is None or leader == connection.url:  # None: the leader has another scheme

@@ -6,9 +6,7 @@ from consensual.http.client.calls import WINDOW, WatchInterrupted, check_name
 from consensual.http.client.dispatcher import Dispatcher
 from consensual.raft.calls.places import Places, WaitKind
 from consensual.raft.calls.waiting import digest
-from consensual.raft.errors import (
-    TooManyWaiting,
-)
+from consensual.raft.errors import NoLeader, TooManyWaiting
 
 WATCH_LIMIT = WINDOW // 2
 """Maximum number of waiting calls of each kind that a client has on its node; see `places`."""
@@ -47,6 +45,12 @@ class ClientWatches:
                 result = await self._watch(name, text, '', remaining, kind)
                 if digest(result) != seen:
                     return result
+                # Unlike a query, a condition can be read on a node without a leader.
+                if kind != 'watch' and self._dispatcher.tracker.has_lacked_leader(timeout):
+                    raise NoLeader(
+                        f'the client has found no leader for {timeout:g} s: check that a majority '
+                        'of the voters runs'
+                    )
         finally:
             self._places.free(kind, len(text))
 

@@ -4,6 +4,7 @@ A watcher requests the changes after a revision (see `store`), then those after 
 So it can go on at another node after a failure. `watch` is the client, `Watches` the server.
 """
 
+import logging
 from asyncio import Future, get_running_loop
 from bisect import bisect_left
 from collections import Counter, deque
@@ -18,6 +19,8 @@ from consensual.machines.kv.history import Change
 from consensual.machines.kv.store import Store
 from consensual.raft.calls.retries import retry_temporary
 from consensual.raft.errors import HistoryCompacted, Overloaded
+
+logger = logging.getLogger('consensual')
 
 Watcher = TypeVar('Watcher', bound=Hashable)
 
@@ -172,10 +175,11 @@ async def watch(
     last = since if isinstance(since, KeyChange) else None
     # The last change may be in the middle of its command, so get all changes of that command again.
     revision = last.version - 1 if last is not None else since
+    warn = partial(logger.warning, 'still waiting for changes of keys: %s')
     while True:
         parameters = {'prefix': prefix, 'since': revision, 'wait': POLL_TIME}
         poll = partial(query, 'changes', parameters, timeout=2 * POLL_TIME)
-        result = await retry_temporary(poll, delay=RETRY_DELAY)
+        result = await retry_temporary(poll, delay=RETRY_DELAY, on_first_retry=warn)
         if 'error' in result:
             raise HistoryCompacted(
                 f'the changes after revision {revision} are not available any more: read the keys '

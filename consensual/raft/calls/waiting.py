@@ -7,6 +7,7 @@ command of its own, named like the plain one with a question mark: `take?`. So a
 kind it is, and a version that adds a condition is activated like one that adds a command.
 """
 
+import logging
 from asyncio import Future, get_running_loop, sleep, timeout_at
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
@@ -23,6 +24,8 @@ from msgspec import Struct
 from consensual.raft import parameters as codec
 from consensual.raft.calls.places import Siblings, WaitKind
 from consensual.raft.errors import ClusterError, ConsensualError, InvalidParameters, TooManyWaiting
+
+logger = logging.getLogger('consensual')
 
 CONDITIONAL = '?'
 """Follows the name of a command in the name of its conditional form."""
@@ -222,6 +225,7 @@ class Conditions:
         With 0, none begins after the timeout. By default, an attempt is never shortened.
     trust_time: seconds after a check in which a streak needs no other, where that takes a round
         trip. For so long, this process can overtake others.
+    describe_outage: returns why no command can be applied at present; '' if no reason is known.
     """
 
     def __init__(
@@ -231,12 +235,16 @@ class Conditions:
         can_retry: Callable[[ConsensualError], bool],
         find_overtime: Callable[[], float] = lambda: inf,
         trust_time: float = 0.0,
+        *,
+        describe_outage: Callable[[], str] = lambda: '',
     ) -> None:
         self._next_result = next_result
         self._timeout = timeout
         self._can_retry = can_retry
         self._find_overtime = find_overtime
         self._trust_time = trust_time
+        self._describe_outage = describe_outage
+        self._quiet_until = -inf  # an error before this time belongs to an outage that was logged
         self._lines: dict[Hashable, _LocalLine] = {}
         # Lines with a streak and no caller, by the hashes of their keys: a key can have 1 MiB.
         self._idle: OrderedDict[int, _LocalLine] = OrderedDict()
@@ -296,8 +304,8 @@ class Conditions:
         if outcome is not None:
             return outcome[0]
         failure = f'{call.action!r} was not applied'
-        if line.error is not None:
-            raise TimeoutError(f'{failure} within {call.timeout:g} s: {line.error}')
+        if reason := line.error or self._describe_outage():
+            raise TimeoutError(f'{failure} within {call.timeout:g} s: {reason}')
         raise TimeoutError(f'{failure}: its condition did not hold within {call.timeout:g} s')
 
     def _open_line(self, key: Hashable, timeout: float | None) -> _LocalLine:
@@ -362,7 +370,7 @@ class Conditions:
                 line.error = None
         except ClusterError as error:  # nothing was applied
             line.error = error
-            await self._pause_after(error)
+            await self._pause_after(error, call)
         finally:
             line.streak = 0 if outcome is None else line.streak + 1
             line.leave()
@@ -371,10 +379,13 @@ class Conditions:
     async def _check_or_split(self, line: _LocalLine, call: _Call) -> None:
         """Return if the callers of a shared line need not wait. Otherwise raise `_Split`."""
         if not line.is_split and call.family not in self._siblings:
-            with suppress(ConsensualError):  # the call meets it again in its own line
+            try:
                 if await self._check(call, '') == HOLDS:
                     line.trusted_until = line.loop.time() + self._trust_time
                     return
+            except ConsensualError as error:  # the call meets it again in its own line
+                if self._can_retry(error):
+                    self._log_once(error, call)
         line.is_split = True
         line.trusted_until = -inf
         raise _Split
@@ -389,7 +400,7 @@ class Conditions:
             except ClusterError as error:
                 line.is_blocked = True
                 line.streak = 0
-                await self._pause_after(error)
+                await self._pause_after(error, call)
                 continue
             line.is_blocked = seen not in (HOLDS, HOLDS_FOR_OTHERS)
             if has_waited or seen != HOLDS:
@@ -421,11 +432,24 @@ class Conditions:
                 del self._siblings[call.family]
             call.siblings = None
 
-    async def _pause_after(self, error: ConsensualError) -> None:
+    async def _pause_after(self, error: ConsensualError, call: _Call) -> None:
         """Wait a moment after a temporary error. Raise any other one."""
         if not self._can_retry(error):
             raise error
+        self._log_once(error, call)
         await sleep(RETRY_DELAY)
+
+    def _log_once(self, error: ConsensualError, call: _Call) -> None:
+        """Log a temporary error, once for each outage, however many calls wait.
+
+        While an outage lasts, each check or attempt fails within its timeout.
+        """
+        now = get_running_loop().time()
+        if call.deadline <= now:
+            return  # its `TimeoutError` has the reason
+        if now > self._quiet_until:
+            logger.warning('%r is still waiting: %s', call.action, error)
+        self._quiet_until = now + 2 * (max(self._timeout, call.attempt_time) + RETRY_DELAY)
 
 
 def _check_patience(timeout: Any) -> None:
