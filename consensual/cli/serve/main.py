@@ -396,7 +396,7 @@ def warn_of_short_tokens(secrets: Secrets) -> None:
 
 
 def _set_on_signals(shutdown: asyncio.Event, is_started: asyncio.Event) -> None:
-    """Set `shutdown` on the first SIGTERM or SIGINT. A second signal ends the process at once.
+    """Set `shutdown` on the first SIGTERM or SIGINT; see `on_shutdown_signal` for further ones.
 
     Until `is_started` is set, also cancel the current task: it may wait for another process.
     """
