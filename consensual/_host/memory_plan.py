@@ -5,6 +5,7 @@ With 1 GiB, the shares are:
     requests            256 MiB, in eight units; see `_net.budgets`
     unread responses    128 MiB
     the log              32 MiB until a snapshot is due
+    slow members        128 MiB of older entries, on a leader with a large state
     the data            128 MiB in the key-value store, or 320 MiB in the queues of an object
 
 The rest is for Python, and for the copies of the data that snapshots and the log need.
@@ -25,6 +26,9 @@ MOST_RESPONSE_BYTES = 256 << 20
 
 LOG_COPIES = 32
 """The log between two snapshots must fit into the memory so many times."""
+
+CATCH_UP_COPIES = 8
+"""The entries that a leader keeps for slow members must fit into the memory so many times."""
 
 LEAST_QUOTA = 4 << 20
 """The automatic quota of a node with hardly more memory than its reserve."""
@@ -92,6 +96,11 @@ class MemoryPlan:
     def log(self) -> int:
         """The size of the log at which a snapshot is due, unless the core has a lower one."""
         return self.limit // LOG_COPIES
+
+    @property
+    def catch_up(self) -> int:
+        """The entries that a leader keeps for slow members, once its snapshot has this size."""
+        return self.limit // CATCH_UP_COPIES
 
     @property
     def pending_commands(self) -> int:

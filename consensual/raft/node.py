@@ -508,6 +508,8 @@ class Node:
         settings = self._settings
         memory = measure_memory_use()
         plan = None if memory is None else MemoryPlan(memory.limit)
+        if plan is not None and not settings.catch_up_limit:
+            settings = replace(settings, catch_up_limit=plan.catch_up)
         if plan is not None and plan.log < LARGE_LOG:
             pending = min(settings.pending_size_limit, plan.pending_commands)
             settings = replace(settings, log_limit=plan.log, pending_size_limit=pending)

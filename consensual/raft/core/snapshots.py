@@ -166,14 +166,28 @@ def _new_base(state: State, snapshot: Snapshot, *, is_agreed: bool) -> int:
     )
     if is_agreed and _may_be_resumed_by_non_voter(state, snapshot):
         tail = snapshot.index
-    most = max(log_limit(state), 2 * len(snapshot.data))
-    bound = log.first_index_within(snapshot.index, most) - 1
+    bound = log.first_index_within(snapshot.index, _most_for_slow_peers(state, snapshot)) - 1
     program = snapshot.configuration.program
     if is_agreed or (program is not None and program.changes):
         bound = max(bound, 1)
     needed = min(_needed_by_peers(state), default=tail)
     base = min(max(min(tail, needed), bound), snapshot.index, state.durability.durable_index)
     return max(base, log.base_index)
+
+
+def _most_for_slow_peers(state: State, snapshot: Snapshot) -> int:
+    """Return the bytes of entries before a snapshot that the log may keep for slow peers.
+
+    A peer catches up if the log still has what was written while it received a snapshot. Twice the
+    snapshot is enough for any peer that is faster than the writers. But a full quota takes a third
+    of the memory, so that would take all the rest. A third of the snapshot is still enough for a
+    peer that is four times as fast as the writers.
+    """
+    size = len(snapshot.data)
+    affordable = state.settings.catch_up_limit
+    if 0 < affordable <= size:
+        return max(affordable, size // 3)
+    return max(log_limit(state), 2 * size)
 
 
 def _may_be_resumed_by_non_voter(state: State, snapshot: Snapshot) -> bool:

@@ -86,6 +86,8 @@ class Settings(Struct, frozen=True):
     remove_after: time without a reply after which the leader removes a voter; 0 for never.
     has_backup: the peers start their cluster from a backup; see `bootstrap.bootstrap_cluster`.
     log_limit: on a node with little memory, it replaces `backpressure.LARGE_LOG`; otherwise 0.
+    catch_up_limit: bytes of entries that a leader keeps for slow peers, once its snapshot has that
+        size; 0 if the node's memory is unknown.
     is_replica: this node joins as a replica, and bootstraps no cluster. Then the log decides.
     leaves_at_stop: as a replica, this node leaves its cluster when it stops.
     replica_timeout: time without a reply after which the leader removes a replica.
@@ -124,6 +126,7 @@ class Settings(Struct, frozen=True):
     has_files: bool = True
     retired: tuple[str, ...] = ()
     peer_files: tuple[PeerFile, ...] = ()
+    catch_up_limit: int = 0
 
 
 class Discovery(Struct):

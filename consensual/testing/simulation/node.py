@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from yarl import URL
 
+from consensual._host.memory_plan import AMPLE_MEMORY
 from consensual.objects.quota_keeper import make_quota_keeper
 from consensual.raft import Node, NodeStatus
 from consensual.raft import parameters as codec
@@ -501,7 +502,9 @@ class SimulatedNode(Generic[Made]):
             made = SimulatedObject(made, world)
         machine = instrument(made, checker, self._time_zone)
         is_mapping = isinstance(machine.machine, Mapping)
-        node = with_limits(world.limits, ObservedNode if world.is_watched else Node).from_url(
+        # Traces contain the limits, and must not differ with the memory of the host.
+        limits = {'catch_up_limit': AMPLE_MEMORY.catch_up, **world.limits}
+        node = with_limits(limits, ObservedNode if world.is_watched else Node).from_url(
             self.url,
             sender=NetworkSender(world.network, name, process),
             state_machine=None if is_mapping else machine,

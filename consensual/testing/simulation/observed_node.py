@@ -26,6 +26,7 @@ def with_limits(limits: Mapping[str, int], base: type[raft.Node] = raft.Node) ->
         def __init__(self, url: URL, *, settings: Settings, **options: Any) -> None:
             super().__init__(url, settings=replace(settings, **limits), **options)
 
+    LimitedNode.__name__ = LimitedNode.__qualname__ = base.__name__  # for messages
     return LimitedNode if limits else base
 
 

@@ -24,6 +24,16 @@ TAKING = (
         killed_by=(CORE_TESTS, 'test_snapshot_older_than_an_installed_one_is_dropped'),
     ),
     Mutant(
+        'slow_peer_fills_the_memory',
+        Edit(SNAPSHOTS, '    if 0 < affordable <= size:', '    if False:'),
+        'a leader with a large state keeps an eighth of its memory for slow peers',
+        0,
+        killed_by=(
+            CORE_TESTS,
+            'test_less_is_kept_for_a_slow_peer_if_the_snapshot_fills_much_of_the_memory',
+        ),
+    ),
+    Mutant(
         'keeps_no_tail',
         Edit(
             SNAPSHOTS,

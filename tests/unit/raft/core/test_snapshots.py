@@ -208,6 +208,26 @@ def test_log_that_is_kept_for_a_slow_peer_is_limited(monkeypatch):
     assert core.state.log.base_index > 12
 
 
+@pytest.mark.parametrize(
+    ('limit', 'most'), [(0, 60_000), (31_000, 60_000), (15_000, 15_000), (1_000, 10_000)]
+)
+def test_less_is_kept_for_a_slow_peer_if_the_snapshot_fills_much_of_the_memory(
+    monkeypatch, limit, most
+):
+    core = snapshot_leader(TEN)
+    core.raft.state.settings = replace(core.state.settings, catch_up_limit=limit)
+    make_leader_send_snapshot(core, 'c')
+    (chunk, *_) = core.drain(InstallSnapshot, 'c')
+    core.reply(chunk, answer_piece(chunk, received=len(chunk.data)))
+    while core.state.log.total_size < 70_000:
+        core.propose(*TEN)
+        core.acknowledge_all('b')
+    monkeypatch.setattr(backpressure, 'LARGE_LOG', 1000)
+    snapshot = core.compact(padding=30_000 - len(core.capture().data))
+    kept = core.state.log.size(core.state.log.first_index, snapshot.index)
+    assert kept == pytest.approx(most, rel=0.02)
+
+
 def test_peer_that_exceeds_the_limit_gets_the_newest_snapshot(monkeypatch):
     """The entries after the snapshot that it was receiving are compacted."""
     core = snapshot_leader(TEN)
