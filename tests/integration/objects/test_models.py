@@ -285,6 +285,18 @@ def test_json_gives_the_values_of_an_enum_but_old_data_keeps_its_members() -> No
         assert Replica(Palette).restore(replica.capture())[0].colours == [colour]
 
 
+@pydantic.dataclasses.dataclass(config={'use_enum_values': True})
+class Paint:
+    colour: Colour
+
+
+def test_dataclass_that_asks_for_the_values_of_enums_gets_them_from_any_caller() -> None:
+    replica = Replica(Paint)
+    replica.apply(replica.admit('{"value":{"colour":"red"}}'))
+    replica.add(Paint(Colour.RED))
+    assert [each.colour for each in replica.state.values] == ['red', 'red']
+
+
 class Scores(BaseModel, extra='allow'):
     __pydantic_extra__: dict[str, int] = Field(init=False)
     name: str = ''

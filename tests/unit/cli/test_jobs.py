@@ -181,3 +181,17 @@ async def test_queues_are_chosen_by_name_and_subclasses_keep_their_own_names(ser
 async def test_cluster_without_a_queue_says_so(serve):
     async with serve(Counter()) as (_, jobs):
         assert 'has no queue' in await jobs('', 1)
+
+
+@pytest.mark.parametrize('action', ['retry', 'drop'])
+async def test_action_on_failed_jobs_refuses_a_state_rather_than_ignore_it(serve, action):
+    async with serve(Queue[str]()) as (queue, jobs):
+        await fill(queue)
+        assert '--state' in await jobs(f'{action} --all --yes --state=ready', status=2)
+        assert await queue.sizes() == AT_FIRST
+
+
+@pytest.mark.parametrize(('action', 'asks'), [('retry', False), ('drop', True)])
+async def test_help_offers_yes_only_if_the_action_asks(action, asks, capsys):
+    assert await consensual('jobs', action, '--help') == 0
+    assert ('--yes' in capsys.readouterr().out) == asks

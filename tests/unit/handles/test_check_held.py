@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf, nan
 
@@ -17,10 +17,12 @@ from consensual import (
     check_held,
 )
 from consensual._handles import jobs
+from consensual._handles.locks.legacy import PolledLock
 from consensual.collections import Group, Queue, Semaphore
+from consensual.testing import Simulation
 from tests.support.waiting import until
 from tests.unit.collections.test_worker import one_node
-from tests.unit.objects.clusters import LIMIT, start_thread
+from tests.unit.objects.clusters import LIMIT, start_thread, use_protocol
 
 TTL = 1000
 
@@ -34,6 +36,12 @@ class Office:
     @at_caller
     async def find_loop(self):
         return asyncio.get_running_loop()
+
+    @at_caller
+    @asynccontextmanager
+    async def lose_at_the_end(self):
+        yield
+        raise LeaseLost('the last command of the block came too late')
 
 
 BLOCKS = {
@@ -83,6 +91,39 @@ def test_loss_ends_the_wait_and_is_logged_while_the_body_runs(cluster, kind, cap
         asyncio.run(until(lambda: 'A thread runs on' in caplog.text))
     with pytest.raises(RuntimeError, match='nothing to check'):
         check_held()
+
+
+def test_loss_after_the_body_is_raised_without_a_warning(cluster, caplog):
+    with pytest.raises(LeaseLost), cluster.object().lose_at_the_end():
+        pass
+    cluster.object().find_loop()  # the event loop has ended the turn in which it would log
+    assert 'A thread runs on' not in caplog.text
+
+
+def test_late_renewal_does_not_revive_a_lost_lock_of_protocol_2(monkeypatch):
+    steps = []
+
+    async def renew_late(_):
+        await asyncio.sleep(20)  # from a third of the TTL to its end
+        steps.append('renewed')
+        return True
+
+    async def hold():
+        async with client.lock('x', ttl=30):
+            while not steps:
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(1)
+            check_held()
+            steps.append('works on')
+
+    use_protocol(monkeypatch, 2)
+    monkeypatch.setattr(PolledLock, 'renew', renew_late)
+    with Simulation(Office, heartbeat=1, is_watched=False, is_traced=False) as simulation:
+        simulation.start_cluster(1)
+        client = simulation.client()
+        with pytest.raises(LockLost):
+            client.call(hold()).result()
+    assert steps == ['renewed']
 
 
 def test_thread_learns_of_an_outer_loss_before_the_event_loop_does(cluster):

@@ -85,6 +85,25 @@ def test_field_that_the_node_lacks_is_left_out_unless_it_is_used(old, new, make,
             client.call(send(make(True))).result()
 
 
+class OldParcel(Struct):
+    size: OldSize = OldSize(1)
+
+
+class Parcel(Struct):
+    size: Size = Size(1)
+    urgent: bool = False
+
+
+def test_unknown_field_is_found_in_a_default_that_the_caller_has_not_written() -> None:
+    """Only the second attempt, which leaves out `urgent`, contains the size."""
+    with Simulation(box_for(OldParcel | None), is_traced=False) as simulation:
+        simulation.start_cluster(1)
+        client = simulation.client()
+        box = client.object(box_for(Parcel | None))
+        client.call(box.put(None)).result()  # now the client knows the method
+        assert client.call(client.execute('put', {'item': {'urgent': False}})).result() is True
+
+
 @pytest.mark.parametrize('item', [1, [[]], [{'$type': []}], {'to': {}}, [{'to': 'a', 'typo': 1}]])
 def test_arguments_that_fit_to_no_version_are_invalid(item) -> None:
     with Simulation(box_for(list[Call | OldMail]), is_traced=False) as simulation:

@@ -347,6 +347,23 @@ def test_protocol_2_puts_back_an_attrs_record_around_a_changed_dataclass() -> No
     assert (bundle.price, bundle.part.price) == (1, 1)
 
 
+@attrs.define
+class Turnstile:
+    count: int
+
+
+@dataclass
+class Visit:
+    gate: Turnstile
+
+    def __post_init__(self) -> None:
+        self.gate.count += 1
+
+
+def test_change_that_a_hook_makes_inside_an_attrs_record_is_undone() -> None:
+    assert Replica(Visit).add(Visit(Turnstile(0))).gate == Turnstile(1)
+
+
 RATES = {'tea': [7]}
 HELPERS: dict[str, Any] = {
     'nothing': lambda: None,

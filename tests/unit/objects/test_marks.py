@@ -14,6 +14,7 @@ from zoneinfo import ZoneInfo
 
 import attrs
 import pytest
+from msgspec import UNSET, Struct, UnsetType
 
 from consensual import command, context, direct
 from consensual.objects.codec.comparison import FEW
@@ -165,6 +166,26 @@ def test_defaults_that_do_not_fit_are_captured(size: int) -> None:
         'row': '',
         '$as': {'price': 'default', 'limit': 'float', 'row': 'json'},
     }
+
+
+@pytest.mark.asyncio
+async def test_call_can_leave_out_the_only_argument_that_could_have_marks() -> None:
+    class Desk:
+        @command
+        def book(self, booking: Booking | UnsetType = UNSET) -> bool:
+            return booking is UNSET
+
+    async with one_node(Desk()) as cluster:
+        assert await cluster.state.book() is True
+
+
+class Sparse(Struct, omit_defaults=True):
+    count: int = 1
+
+
+@pytest.mark.parametrize('protocol', [2, 3, 4])
+def test_entry_has_the_defaults_that_its_record_omits(protocol: int) -> None:
+    assert Replica(Sparse, protocol=protocol).admit('{"value":{}}') == '{"value":{"count":1}}'
 
 
 def test_json_that_leaves_out_such_defaults_ends_no_snapshots() -> None:

@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec import Struct
 
-from consensual import command, context, migrate_backup
+from consensual import after_migration, command, context, migrate_backup
 from consensual.collections import Counter
 from consensual.raft.errors import StorageFailed
 from tests.support.marks import in_virtual_time
@@ -266,3 +266,14 @@ async def test_files_and_running_objects_are_not_overwritten(tmp_path):
     migrate(tmp_path, House(), move_in, replace=True)
     assert new.read_bytes() != b'mine'
     assert old.read_bytes() == source
+
+
+async def test_only_a_plain_method_can_run_after_a_migration():
+    async def waits(_self, _timers): ...
+
+    @command
+    def replicated(_self, _timers: list[int]) -> None: ...
+
+    for method in waits, replicated, staticmethod(len):
+        with pytest.raises(TypeError, match='needs a plain method'):
+            after_migration(method)

@@ -20,6 +20,7 @@ from consensual.raft.schema.compatibility import (
     describe_names,
     find_missing,
 )
+from consensual.raft.schema.types import Schema
 
 
 def shape_of(type_: Any) -> str:
@@ -324,3 +325,9 @@ def test_added_command_keeps_its_types_beside_those_of_the_other_shape() -> None
     assert (find_missing(both, used), find_missing(both, own)) == ('', '')
     changed = shape_of(list[record(a=Optional[record(a=str)], k=enum(y='y'))])
     assert "the earlier type of the parameter 'value.a.a'" in find_missing(changed, both)
+
+
+def test_removed_part_with_its_own_snapshots_is_missing() -> None:
+    old = Schema({}, {'kept.': None, 'removed.': None}).encode()
+    new = Schema({}, {'kept.': None}).encode()
+    assert find_missing(new, old) == "the attribute 'removed'"

@@ -58,3 +58,21 @@ def test_run_with_streamed_snapshots_can_be_repeated_and_replayed(tmp_path: Path
 def test_chunks_have_their_real_size_again_after_a_run() -> None:
     run_plan(with_lasting_faults(draw_plan(1, 0.1)))
     assert SnapshotData.CHUNK_SIZE == 256 * 1024
+
+
+@pytest.mark.more
+def test_election_while_a_distant_replica_catches_up_is_no_violation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    plan = with_lasting_faults(replace(draw_plan(8, 0.1), schedule=[], clients=0))
+    simulation = plan.simulate(is_traced=False)
+    add = simulation.add
+
+    def add_without_a_leader(name, **options):
+        if name == 'distant':
+            simulation.leader.restart()
+        return add(name, **options)
+
+    monkeypatch.setattr(simulation, 'add', add_without_a_leader)
+    assert run_plan(plan, simulation=simulation).broken == []
+    assert 'distant' in simulation.names

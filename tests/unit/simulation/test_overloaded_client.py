@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
@@ -45,3 +46,27 @@ def test_large_call_is_repeated_less_often_but_until_its_timeout(
             client.call(client.execute('put', {'key': 'a', 'value': 'x' * 10**6})).result()
     assert len(attempts) < 15  # a small call has about 35
     assert attempts[-1] - attempts[0] > 25
+
+
+def test_calls_that_wait_behind_an_evicted_session_share_one_new_session(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each further session would evict that of another client."""
+    monkeypatch.setattr('consensual.http.client.calls.WINDOW', 2)
+
+    def put():
+        return client.call(client.execute('put', {'key': 'a', 'value': 1}))
+
+    async def evict():
+        await asyncio.gather(*(sessions.open_session(30.0).future for _ in range(1024)))
+
+    with Simulation(KeyValueStore, is_watched=False, is_traced=False) as simulation:
+        [node] = simulation.start_cluster(1)
+        sessions = node.node.client_sessions
+        client = simulation.client()
+        put().result()
+        node.call(evict()).result()
+        monkeypatch.setattr(sessions, 'open_session', Mock(wraps=sessions.open_session))
+        for call in [put() for _ in range(10)]:
+            call.result()
+        assert sessions.open_session.call_count == 1

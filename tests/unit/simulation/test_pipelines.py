@@ -2,6 +2,8 @@
 
 import pytest
 
+from consensual.collections.jobs import DONE, Outcome
+from consensual.collections.worker.attempts import Runner
 from consensual.testing.__main__ import main
 from consensual.testing.deployment.pipelines import run_pipeline
 from tests.support.marks import seeds
@@ -19,3 +21,12 @@ def test_full_pipeline_drains_when_faults_and_producers_stop(seed: int) -> None:
 def test_command_line_repeats_the_run_of_a_seed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(['soak', '--pipelines', '--seeds', '1', '--seconds', '2']) == 0
     assert str(run_pipeline(0, 2)) in capsys.readouterr().out
+
+
+def test_job_that_leaves_its_queue_without_a_run_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def skip(*_: object) -> Outcome:
+        return DONE
+
+    monkeypatch.setattr(Runner, 'run', skip)
+    monkeypatch.setattr(f'{run_pipeline.__module__}.DRAIN_TIMEOUT', 5.0)
+    assert [violation.invariant for violation in run_pipeline(0, 0).broken] == ['every_job_ends']

@@ -1,0 +1,43 @@
+"""A kept result never stops its job from ending, and never stays for ever."""
+
+import asyncio
+
+import pytest
+
+from consensual.collections import JobStatus, Queue
+from consensual.raft import Gauge
+from tests.support.marks import in_virtual_time
+from tests.support.waiting import until
+from tests.unit.objects.clusters import use_protocol
+from tests.unit.objects.migrating import back_up, migrate, start
+
+pytestmark = in_virtual_time
+
+
+async def test_result_beyond_the_quota_is_kept_if_no_other_can_give_way():
+    quota = 10_000
+    result = 'x' * 2 * quota
+    stop = asyncio.Event()
+
+    async def handle(_):
+        stop.set()
+        return result
+
+    async with start(Queue[int](), quota=quota) as cluster:
+        await until(lambda: Gauge('quota_bytes', quota) in cluster.node.inspect())
+        queue = cluster.state
+        number = await queue.put(1, keep=60)
+        await queue.work(handle, stop=stop)
+        assert await queue.status(number) == JobStatus('done', 1, '', result)
+
+
+async def test_migration_must_keep_the_timer_of_a_result_of_protocol_4(tmp_path, monkeypatch):
+    use_protocol(monkeypatch, 4)
+    async with start(Queue[int]()) as cluster:
+        await cluster.state.put(1, keep=60)
+        async with cluster.state.take():
+            pass
+        await back_up(cluster, tmp_path)
+    with pytest.raises(ValueError, match='job 1 would never expire'):
+        migrate(tmp_path, Queue[int](), lambda _, timers: timers.clear())
+    migrate(tmp_path, Queue[int]())
