@@ -359,7 +359,7 @@ class _Job(_Name):
 
 
 class Lock:
-    """A `StateMachine` of locks by name. See `docs/guides/key-value-and-locks.md` for details.
+    """A `StateMachine` of locks by name. See `docs/reference/machines.md` for details.
 
     Commands and their results:
         acquire {name, owner, ttl}: {acquired, owner, token, remaining}. The last three describe
