@@ -14,7 +14,7 @@ ConsensualError
 │   ├── UnknownQuery                the node has no query with that name
 │   ├── AlreadyMember               the node to attach, or to reset, is a member of a cluster
 │   ├── UnknownMember               the node to detach, or to lead, is not a member
-│   ├── WaitingInsideProcessor      a command handler called its own node: a deadlock
+│   ├── WaitingInsideProcessor      a command called its own node, or a query called a query
 │   ├── SnapshotUnsupported         the state machine has no snapshot() and restore()
 │   ├── HistoryCompacted            the changes to watch are too old: read the keys again
 │   ├── NodeStopped                 the node is stopped: call start() first
