@@ -52,16 +52,21 @@ class Barrier:
         have gone on in that very moment.
         """
         cluster = cluster_of(self)
-        async with asyncio.timeout(timeout):
-            while True:
-                async with cluster.lease(ttl=ttl) as lease:
-                    if await retry_temporary(cluster.find_protocol_version) < 4:
-                        return await _wait_without_roll_call(self, lease)
-                    try:
-                        roll_call = await self.enter_round(lease)
-                    except OutcomeUnknown:  # the end of the lease undoes it
-                        continue
-                    return await _answer_roll_calls(self, lease, roll_call)
+        reason = 'the cluster does not respond'
+        try:
+            async with asyncio.timeout(timeout):
+                while True:
+                    async with cluster.lease(ttl=ttl) as lease:
+                        reason = 'too few callers have arrived, or the cluster no longer responds'
+                        if await retry_temporary(cluster.find_protocol_version) < 4:
+                            return await _wait_without_roll_call(self, lease)
+                        try:
+                            roll_call = await self.enter_round(lease)
+                        except OutcomeUnknown:  # the end of the lease undoes it
+                            continue
+                        return await _answer_roll_calls(self, lease, roll_call)
+        except TimeoutError:
+            raise TimeoutError(f'the barrier did not open within {timeout} s: {reason}') from None
 
     # Further callers wait outside, or a stream of them would start one roll call after another.
     @command(when=lambda self: self.count < max(self.parties, 1))

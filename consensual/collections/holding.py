@@ -45,19 +45,22 @@ async def hold(
         try:
             async with AsyncExitStack() as stack:
                 seconds = find_remaining()
-                async with asyncio.timeout(None if seconds is None else seconds + OPENING_TIME):
-                    lease = await stack.enter_async_context(cluster_of(part).lease(ttl=ttl))
+                try:
+                    async with asyncio.timeout(None if seconds is None else seconds + OPENING_TIME):
+                        lease = await stack.enter_async_context(cluster_of(part).lease(ttl=ttl))
+                except TimeoutError:
+                    raise TimeoutError('the cluster does not respond') from None
                 try:
                     taken = await claim(lease, find_remaining())
                 except (LeadershipLost, NoLeader) as error:
                     # With a spare lease, the only attempt is the first to meet an outage.
                     if timeout is None:
                         raise
-                    raise TimeoutError from error
+                    raise TimeoutError(str(error)) from error
                 has_begun = True
                 yield lease, taken
         except (LeaseLost, OutcomeUnknown, TimeoutError) as error:
             if has_begun:
                 raise
             if isinstance(error, TimeoutError) or find_remaining() == 0:
-                raise TimeoutError(f'nothing was taken within {timeout:g} s') from error
+                raise TimeoutError(f'nothing was taken within {timeout:g} s: {error}') from error

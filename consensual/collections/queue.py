@@ -234,8 +234,7 @@ class Queue(Generic[T]):
 
         timeout: seconds after which this raises `TimeoutError`; None for no limit.
         """
-        async with asyncio.timeout(timeout):
-            return await wait_for_end(self, id)
+        return await wait_for_end(self, id, timeout)
 
     # Workers.
 

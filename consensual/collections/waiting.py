@@ -6,7 +6,8 @@ With many ids, it only tells that some job has ended, and queries then find out 
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Hashable, Mapping
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
@@ -14,11 +15,20 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
 
-from consensual import TooManyWaiting, UnknownQuery, cluster_of, retry_temporary
+from consensual import (
+    ConsensualError,
+    TooManyWaiting,
+    UnknownQuery,
+    cluster_of,
+    is_temporary,
+    retry_temporary,
+)
 from consensual.collections.jobs import JobStatus
 
 if TYPE_CHECKING:
     from consensual.collections.queue import Queue
+
+logger = logging.getLogger('consensual')
 
 T = TypeVar('T')
 
@@ -47,28 +57,76 @@ Calls = dict[asyncio.Future[JobStatus], int]
 """The id of the job for which each call waits."""
 
 
-async def wait_for_end(queue: 'Queue[Any]', number: int) -> JobStatus:
-    """Return the status of a job when it has ended."""
-    is_valid = type(number) is int and 0 <= number < 1 << 63
-    if not is_valid:  # its error must not reach the other calls
-        return await _watch_one(queue, number)
+async def wait_for_end(queue: 'Queue[Any]', number: int, timeout: float | None) -> JobStatus:
+    """Return the status of a job when it has ended. Raises `TimeoutError`, with the reason."""
     key = asyncio.get_running_loop(), id(cluster_of(queue)), repr(queue)
     waiters = _waiters.get(key) or _waiters.setdefault(key, _Waiters(queue))
-    return await waiters.wait(number)
+    contact = waiters.contact
+    earlier_responses = contact.responses
+    try:
+        async with asyncio.timeout(timeout):
+            is_valid = type(number) is int and 0 <= number < 1 << 63
+            if not is_valid:  # its error must not reach the other calls
+                return await _watch_one(queue, number, contact)
+            return await waiters.wait(number)
+    except TimeoutError:
+        if contact.outage:
+            reason = contact.outage
+        elif contact.responses == earlier_responses:
+            reason = 'the cluster has not responded'
+        else:
+            reason = 'it had not ended when the cluster last responded'
+        raise TimeoutError(
+            f'gave up waiting for job {number} after {timeout} s: {reason}'
+        ) from None
 
 
-async def _watch_one(queue: 'Queue[Any]', number: int) -> JobStatus:
-    ends = cluster_of(queue).watch(queue.consensual_end, number)
-    while True:
-        status = await retry_temporary(ends.__anext__)
-        if status is not None:
-            return status
+class _Contact:
+    """Whether the cluster responds to the calls of one `_Waiters`. Logs each outage once.
+
+    outage: the latest temporary error; '' if a response has followed it. After an error, begin a
+        new watch: the old one would respond only to a change, so the outage would seem to last.
+    """
+
+    def __init__(self) -> None:
+        self.responses = 0
+        self.outage = ''
+
+    async def ask(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of a query, or of a step of a watch."""
+        try:
+            result = await call()
+        except ConsensualError as error:
+            if is_temporary(error):
+                if not self.outage:
+                    logger.warning('still waiting for the end of a job: %s', error)
+                self.outage = str(error)
+            raise
+        self.responses += 1
+        self.outage = ''
+        return result
+
+    async def persist(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Like `ask`, but repeat the call after temporary errors."""
+        return await retry_temporary(partial(self.ask, call))
+
+
+async def _watch_one(queue: 'Queue[Any]', number: int, contact: _Contact) -> JobStatus:
+    async def watch() -> JobStatus:
+        ends = cluster_of(queue).watch(queue.consensual_end, number)
+        while True:
+            status = await contact.ask(ends.__anext__)
+            if status is not None:
+                return status
+
+    return await retry_temporary(watch)
 
 
 class _Waiters:
     """The calls of `wait` for one queue, on one handle."""
 
     def __init__(self, queue: 'Queue[Any]') -> None:
+        self.contact = _Contact()
         self._queue = queue
         self._own_watches = 0
         self._calls: Calls = {}  # those without a watch of their own
@@ -86,7 +144,7 @@ class _Waiters:
             self._own_watches += 1
             try:
                 with suppress(TooManyWaiting):
-                    return await _watch_one(self._queue, number)
+                    return await _watch_one(self._queue, number, self.contact)
             finally:
                 self._own_watches -= 1
         return await self._wait_with_others(number)
@@ -114,7 +172,7 @@ class _Waiters:
             self._has_new_call = False
             calls = self._calls.copy()  # a later call must not get a status from before its start
             try:
-                await self._serve_once(calls)
+                await retry_temporary(partial(self._serve_once, calls))
             except Exception as error:  # noqa: BLE001 - the calls raise it
                 for call in calls:
                     if not call.done():
@@ -134,14 +192,14 @@ class _Waiters:
 
     async def _watch_ids(self, calls: Calls) -> None:
         watch = cluster_of(self._queue).watch(self._queue.consensual_ends, [*calls.values()])
-        ends, _ = await retry_temporary(watch.__anext__)
+        ends, _ = await self.contact.ask(watch.__anext__)
         if not ends and (change := await self._wait_for_change(watch)):
             ends, _ = change
         _answer(calls, ends)
 
     async def _watch_progress(self, calls: Calls) -> None:
         watch = cluster_of(self._queue).watch(self._queue.consensual_progress)
-        await retry_temporary(watch.__anext__)  # first, so that no end after the queries is missed
+        await self.contact.ask(watch.__anext__)  # first, so that no end after the queries is missed
         await self._query(calls)
         await self._wait_for_change(watch)
 
@@ -153,7 +211,7 @@ class _Waiters:
             async with asyncio.timeout(None) as idle:
                 self._idle = idle
                 try:
-                    return await retry_temporary(watch.__anext__)
+                    return await self.contact.ask(watch.__anext__)
                 finally:
                     if self._idle is idle:
                         self._idle = None
@@ -166,7 +224,7 @@ class _Waiters:
             while has_more:
                 numbers = [number for call, number in page.items() if not call.done()]
                 ask = partial(self._queue.consensual_ends, numbers)
-                ends, has_more = await retry_temporary(ask)
+                ends, has_more = await self.contact.persist(ask)
                 _answer(page, ends)
             await asyncio.sleep(len(page) / IDS_PER_SECOND)
 
@@ -174,7 +232,7 @@ class _Waiters:
         remaining = iter(calls.items())
         while page := dict(islice(remaining, POLLED_IDS)):
             asks = (partial(self._queue.consensual_end, number) for number in page.values())
-            found = await asyncio.gather(*map(retry_temporary, asks))
+            found = await asyncio.gather(*map(self.contact.persist, asks))
             _answer(page, dict(zip(page.values(), found, strict=True)))
             if None in found:
                 await asyncio.sleep(POLL_INTERVAL)

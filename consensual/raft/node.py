@@ -166,7 +166,12 @@ class Node:
         self._lease_holder = LeaseHolder(
             self.execute, lambda: f'{random.getrandbits(96):024x}', self._can_retry
         )
-        self._conditions = Conditions(self._client_sessions.next_result, 5.0, self._can_retry)
+        self._conditions = Conditions(
+            self._client_sessions.next_result,
+            5.0,
+            self._can_retry,
+            describe_outage=self._describe_outage,
+        )
 
     @classmethod
     def from_url(  # noqa: PLR0913 - all but two have defaults
@@ -646,6 +651,11 @@ class Node:
         """
         forbid_in_handler('lease')
         return self._lease_holder.hold(ttl)
+
+    def _describe_outage(self) -> str:
+        if self.status.leader is not None:
+            return ''
+        return f'{self._address.id} knows no leader: check that a majority of the voters runs'
 
     def _can_retry(self, error: ConsensualError) -> bool:
         """Return whether an error is temporary. `NotMember` is, if the node will be added again."""

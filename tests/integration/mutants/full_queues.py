@@ -55,7 +55,7 @@ FULL_QUEUES = (
         Edit(
             '../collections/waiting.py',
             'return await waiters.wait(number)',
-            'return await _watch_one(queue, number)',
+            'return await _watch_one(queue, number, contact)',
         ),
         'any number of calls of `wait` need only a few watches',
         30,
