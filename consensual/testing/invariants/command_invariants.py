@@ -10,7 +10,13 @@ One log entry can hold several commands, so a command's index can differ from it
 from collections.abc import Callable
 
 from consensual.raft.records import Command
-from consensual.testing.invariants.records import Application, command_at, is_run_by_built_in
+from consensual.testing.invariants.fingerprint import class_of_error
+from consensual.testing.invariants.records import (
+    Application,
+    Applied,
+    command_at,
+    is_run_by_built_in,
+)
 
 
 def applied_in_order(application: Application) -> str | None:
@@ -79,9 +85,7 @@ def applied_is_the_same_everywhere(application: Application) -> str | None:
         return f'applied {applied} at index {index}, but {first} was applied there first'
     if application.cluster_history.is_restored_wrongly:
         return None  # differences follow from that error, which was already reported
-    # Another version may word an error differently: real nodes compare only that a command failed.
-    may_differ = application.has_versions and first.has_raised and applied.has_raised
-    if first.outcome != applied.outcome and not may_differ:
+    if not _outcomes_agree(first, applied, has_versions=application.has_versions):
         text = (
             f'is not deterministic: {_command_text(application)} at index {index} returned '
             f'{applied.outcome}, but {first.outcome} on the first node that applied it'
@@ -100,6 +104,17 @@ def applied_is_the_same_everywhere(application: Application) -> str | None:
             f'{application.inputs}'
         )
     return None
+
+
+def _outcomes_agree(one: Applied, other: Applied, *, has_versions: bool) -> bool:
+    """Compare results by value, and exceptions by class, as `check_commands` does.
+
+    Real nodes compare only that a command has failed. So an exception may have an id or a time,
+    and another version of the application may even raise another class.
+    """
+    if one.has_raised and other.has_raised:
+        return has_versions or class_of_error(one.outcome) == class_of_error(other.outcome)
+    return one.outcome == other.outcome
 
 
 def _command_text(application: Application) -> str:

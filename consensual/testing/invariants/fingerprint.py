@@ -27,6 +27,11 @@ def fingerprint(value: Any) -> object:
     return text if len(text) <= LENGTH_LIMIT else _abridged(text)
 
 
+def class_of_error(error: object) -> str:
+    """Return the name of the class in the fingerprint of an exception."""
+    return str(error).partition(':')[0]
+
+
 def visible_state(snapshot: Any) -> Any:
     """Return the snapshot of an `ObjectMachine` without its unused parts, for short messages.
 

@@ -60,8 +60,7 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory, *, has_versions: bo
         return None  # the same data was already checked on another node
     try:
         data = json.loads(whole_data(snapshot.data))
-        if has_versions:
-            _drop_error_texts(data['sessions'])
+        _drop_exceptions(data['sessions'], has_versions=has_versions)
         state, sessions = fingerprint(visible_state(data['state'])), fingerprint(data['sessions'])
     except (ValueError, LookupError, TypeError) as error:
         return f'has a snapshot up to index {index} that cannot be decoded: {error!r}'
@@ -80,11 +79,19 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory, *, has_versions: bo
     return None
 
 
-def _drop_error_texts(sessions: list[dict[str, Any]]) -> None:
-    """Keep only that a command has failed: another version may word the error differently."""
+def _drop_exceptions(sessions: list[dict[str, Any]], *, has_versions: bool) -> None:
+    """Leave out the text and data of what a handler has raised, which may have an id or a time.
+
+    has_versions: keep only that a command has failed, as another version may fail in another way.
+    """
     for session in sessions:
         for outcome in session['outcomes']:
-            outcome['error'] = 'error' in outcome
+            has_data = bool(outcome.pop('declared', ''))
+            if has_versions:
+                outcome['error'] = 'error' in outcome
+            elif 'error' in outcome:
+                own_words, _, _exception = outcome['error'].partition(' raised ')
+                outcome['error'] = own_words, has_data
 
 
 def snapshots_never_go_back(turn: Turn) -> str | None:

@@ -153,6 +153,7 @@ class Call(Generic[Result]):
         self._is_done = True
         self._value = value
         self.error = error
+        self._process.note_error(error)
         for process, future in self._waiters:
             process.call_soon(_resolve, future)
         for callback in self._callbacks:

@@ -18,8 +18,9 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from contextvars import Context
 from functools import partial
 from random import Random
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple, cast
 
+from consensual.raft.errors import ClusterError, NodeStopped, StorageError
 from consensual.testing.simulation.virtual_clock import VirtualClock
 
 Result = TypeVar('Result')
@@ -36,6 +37,12 @@ _MOST_CANCELLATIONS = 20
 
 THREAD_TIME = 0.3
 """The longest duration of a call in an executor, in seconds. Half take less than 0.02 s."""
+
+_FREE_RETRIES = 100
+"""How many iterations with a refused call take no time; see `Process.note_error`."""
+
+_RETRY_TIME = 0.01
+"""Seconds that each further one takes. Real retries are faster, but would make a test slow."""
 
 
 class Process(AbstractEventLoop):
@@ -80,6 +87,9 @@ class Process(AbstractEventLoop):
         self._shown = origin
         self._shown_at = timeline.now
         self._timers: dict[int, TimerHandle] = {}  # those that are not due yet, by `id(timer)`
+        self._has_refusal = False  # whether a call was refused in this iteration
+        self._retries = 0  # the number of such iterations since the caller has last waited
+        self._retried_until = 0.0  # the virtual time at which the last of them has ended
 
     def __repr__(self) -> str:
         state = 'alive' if self.is_alive else 'killed'
@@ -207,8 +217,26 @@ class Process(AbstractEventLoop):
             return
         if self._lag:
             self._next_iteration_at = self._timeline.now + self._lag
+        self._has_refusal = False
         self._run_ready()
         self._schedule_iteration()
+
+    def note_error(self, error: object) -> None:
+        """Let time pass if calls are refused again and again at the same virtual time.
+
+        Computing takes no virtual time. So a caller that retries without a pause would stop the
+        clock, and the fault that makes its node refuse would never end.
+        """
+        if self._has_refusal or not isinstance(error, ClusterError | NodeStopped | StorageError):
+            return
+        self._has_refusal = True
+        now = self._timeline.now
+        has_waited = now > self._retried_until
+        self._retries = 1 if has_waited else self._retries + 1
+        self._retried_until = now
+        if self._retries > _FREE_RETRIES:
+            self._retried_until += _RETRY_TIME
+            self._next_iteration_at = max(self._next_iteration_at, self._retried_until)
 
     def _run_ready(self) -> None:
         """Run the callbacks that are ready now, with this loop as the running event loop."""
@@ -291,7 +319,7 @@ class Process(AbstractEventLoop):
 
     def create_future(self) -> 'Future[Any]':
         """Return a new future of this loop."""
-        return Future(loop=self)
+        return _ObservedFuture(loop=self)
 
     def create_task(
         self,
@@ -337,6 +365,14 @@ class Process(AbstractEventLoop):
     def _timer_handle_cancelled(self, timer: TimerHandle) -> None:
         """Forget a timer. `TimerHandle.cancel` calls this."""
         self._timers.pop(id(timer), None)
+
+
+class _ObservedFuture(Future[Any]):
+    """Tells its process of its error. A node fails each kind of waiting call through a future."""
+
+    def set_exception(self, exception: type | BaseException, /) -> None:
+        cast('Process', self.get_loop()).note_error(exception)
+        super().set_exception(exception)
 
 
 def description_of(context: dict[str, Any]) -> str:
