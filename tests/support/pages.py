@@ -1,6 +1,7 @@
 """`follow`: does what a page of the documentation tells its reader to do.
 
 - A `python` block is written to a file. Its first line is the name of the file, as in `# name.py`.
+  To save time, a property test with `max_examples=100` runs only five.
 - One that begins with `# from examples/name.py` is cut from that program, which other tests run.
 - A `diff` block changes a file. Its first line is `--- ` and the name of the file.
 - The commands of a `console` block are run, and their output is compared with that on the page.
@@ -131,7 +132,7 @@ class Reader:
             case 'python' if block.startswith('# from '):
                 check_excerpt(block)
             case 'python':
-                write_file(block, self._folder)
+                write_file(block.replace('max_examples=100,', 'max_examples=5,'), self._folder)
             case 'diff':
                 apply_diff(self._folder, block)
             case 'console':

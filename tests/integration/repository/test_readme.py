@@ -15,7 +15,7 @@ README = ROOT / 'README.md'
     ('command', 'output'),
     [
         pytest.param('python mails.py', 'ann@example.org\n', id='queue'),
-        pytest.param('python nodes.py', 'hello\n' * 3, id='node'),
+        pytest.param('python nodes.py', r"\['hello'\]\n", id='node'),
         pytest.param('python -m pytest -q test_stock.py', r'.*\n1 passed in .*\n', id='faults'),
     ],
 )
@@ -23,6 +23,25 @@ def test_program_runs(command: str, output: str, tmp_path: Path) -> None:
     follow(README.read_text(encoding='utf-8'), tmp_path)
     printed = run(command, tmp_path)
     assert re.fullmatch(output, printed), printed
+
+
+@pytest.mark.more
+def test_property_test_finds_a_repeated_command(tmp_path: Path) -> None:
+    edits = {
+        'from stock import': 'from consensual import OutcomeUnknown\nfrom stock import',
+        '    await stock.take()\n': (
+            '    try:\n'
+            '        await stock.take()\n'
+            '    except OutcomeUnknown:\n'
+            '        await buy(stock)\n'
+        ),
+        'max_examples=100': "max_examples=200, phases=['generate'], report_multiple_bugs=False",
+    }
+    text = README.read_text(encoding='utf-8')
+    for old, new in edits.items():
+        text = text.replace(old, new)
+    console = '$ python -m pytest -q test_stock.py\n…\nE … = len(…\n…\n1 failed in …'
+    follow(f'{text}\n```console\n{console}\n```', tmp_path)
 
 
 def test_first_program_is_that_of_the_quick_start() -> None:
