@@ -4,6 +4,7 @@ import asyncio
 from asyncio import CancelledError, Task
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
+from inspect import CORO_CREATED, getcoroutinelocals, getcoroutinestate, iscoroutine
 from typing import Any, Generic, TypeVar
 
 from consensual.testing.simulation.process import Process
@@ -123,7 +124,7 @@ class Call(Generic[Result]):
     async def _run(self) -> None:
         self._is_started = True
         if self._is_cancel_requested:
-            self._coroutine.close()
+            _close(self._coroutine)
             self._end(None, CancelledError())
             return
         try:
@@ -145,7 +146,7 @@ class Call(Generic[Result]):
         # The process may have been killed before the coroutine started. Close the coroutine, or
         # Python warns that it was never awaited.
         with suppress(Exception):  # errors of `finally` blocks do not matter after a crash
-            self._coroutine.close()
+            _close(self._coroutine)
         if not self._is_done:
             self._end(None, ProcessCrashed(f'{self.what}: its process crashed before it returned'))
 
@@ -158,6 +159,23 @@ class Call(Generic[Result]):
             process.call_soon(_resolve, future)
         for callback in self._callbacks:
             callback(self)
+
+
+def _close(coroutine: Any) -> None:
+    """Close a coroutine. If it has not started, also close those that it was given to await.
+
+    An example is the last argument of `History.record`.
+    """
+    if _is_unstarted(coroutine):
+        for name, value in getcoroutinelocals(coroutine).items():
+            is_argument = name not in coroutine.cr_code.co_freevars
+            if is_argument and _is_unstarted(value):
+                _close(value)
+    coroutine.close()
+
+
+def _is_unstarted(value: object) -> bool:
+    return iscoroutine(value) and getcoroutinestate(value) == CORO_CREATED
 
 
 def _resolve(future: 'asyncio.Future[None]') -> None:

@@ -4,6 +4,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from inspect import CORO_CLOSED, getcoroutinestate
 from itertools import count
 from typing import Any
 from uuid import uuid4
@@ -59,6 +60,16 @@ def test_calls_that_are_refused_together_take_no_time() -> None:
         calls = [node.call(node.machine.add(1)) for _ in range(200)]
         simulation.run(0)
         assert all(isinstance(call.error, ClusterError) for call in calls)
+
+
+def test_recorded_call_is_closed_if_its_node_crashes_before_it_starts() -> None:
+    """Otherwise Python warns that the test has never awaited it."""
+    with Simulation(Counter) as simulation:
+        (node,) = simulation.start_cluster(1)
+        adding = node.machine.add(1)
+        node.call(simulation.history.record('ann', ('add', 1), adding))
+        node.crash()
+        assert getcoroutinestate(adding) == CORO_CLOSED
 
 
 class WithAttribute(Exception):
