@@ -87,11 +87,11 @@ def divide(state: object, context: FindContext) -> dict[str, 'Attributes']:
         )
     root = ReplicatedPart(state, _type_of_part(state, None))
     name = type(state).__name__
-    is_active = has_methods(type(state))
+    has_own_methods = has_methods(type(state))
     # An attribute such as `best: Account | None` is data, except in a mere holder of parts.
-    found = _find_parts(root, [state], is_annotated=is_active)
+    found = _find_parts(root, [state], needs_exact_hint=has_own_methods)
     parts = {key: part for key, part in found.items() if part.methods}  # the others are nested
-    if not (found or is_active or isinstance(state, NoState)):
+    if not (found or has_own_methods or isinstance(state, NoState)):
         missing = min(find_parts(root.type), default='')
         raise TypeError(
             f'{name}.{missing} is annotated as a part: set it to an object of that class in '
@@ -99,7 +99,7 @@ def divide(state: object, context: FindContext) -> dict[str, 'Attributes']:
             if missing
             else f'{name} has no commands: decorate the methods that change it with @command'
         )
-    if parts and is_active and isinstance(state, SupportsSnapshot):
+    if parts and has_own_methods and isinstance(state, SupportsSnapshot):
         raise TypeError(
             f'{name} has its own snapshot(), so it cannot have the part {min(parts)}: move what '
             'snapshot() stores into another part'
@@ -109,11 +109,11 @@ def divide(state: object, context: FindContext) -> dict[str, 'Attributes']:
         raise TypeError(f'two attributes of {name} are the same object')
     known = [state, *instances]
     components = {}
-    if is_active or not parts or _own_attributes(state).keys() - parts.keys():
+    if has_own_methods or not parts or _own_attributes(state).keys() - parts.keys():
         components[''] = Attributes(root, context, known, others=parts)
     for key, part in parts.items():
-        made = _default_of_attribute(type(state), key)
-        components[part.prefix] = Attributes(part, context, known, made=made)
+        holder_default = _default_of_attribute(type(state), key)
+        components[part.prefix] = Attributes(part, context, known, holder_default=holder_default)
     return components
 
 
@@ -122,9 +122,13 @@ class NoState:
 
 
 def _find_parts(
-    holder: ReplicatedPart, known: Collection[object], *, is_annotated: bool
+    holder: ReplicatedPart, known: Collection[object], *, needs_exact_hint: bool
 ) -> dict[str, ReplicatedPart]:
-    """Return the parts among the attributes of an object, without those that are `known`."""
+    """Return the parts among the attributes of an object, without those that are `known`.
+
+    needs_exact_hint: skip an attribute whose annotation is not exactly the class of its value.
+        Only the attributes of the root need no annotation.
+    """
     hints = annotations_of(holder.type, is_strict=False)
     parts = {}
     for name, value in _own_attributes(holder.instance).items():
@@ -134,7 +138,7 @@ def _find_parts(
             annotations_of(holder.type)  # raises if the type arguments are not defined
         is_exact = class_of(hint) is cls or (hint is None and not holder.path)
         is_new = all(value is not each for each in known)
-        if (is_exact or not is_annotated) and is_new and is_part(cls):
+        if (is_exact or not needs_exact_hint) and is_new and is_part(cls):
             parts[name] = ReplicatedPart(value, _type_of_part(value, hint), holder, name)
     return parts
 
@@ -162,8 +166,8 @@ class Attributes:
     context: returns the `decimal` context for the hooks of classes.
     known: the objects that are parts already. Those that are found in this one are added.
     others: the attributes that are components of their own.
-    made: the default of the attribute that holds this object, if it is a component.
-    is_own: the object stores itself. By default, if it has `snapshot` and `restore`.
+    holder_default: the default of the attribute that holds this object, if it is a component.
+    has_own_snapshot: the object stores itself. By default, if it has `snapshot` and `restore`.
 
     Raises `TypeError` if the attributes cannot be replicated.
     """
@@ -175,26 +179,28 @@ class Attributes:
         known: list[object],
         *,
         others: Collection[str] = (),
-        made: Default | None = None,
-        is_own: bool | None = None,
+        holder_default: Default | None = None,
+        has_own_snapshot: bool | None = None,
     ) -> None:
         instance = part.instance
         self._part = part
         self._context = context
         self._others = others
-        self._made = made
+        self._holder_default = holder_default
         self._type: Any = type(instance)
         self._class = self._type.__name__
-        self._is_own = isinstance(instance, SupportsSnapshot) if is_own is None else is_own
+        self._has_own_snapshot = (
+            isinstance(instance, SupportsSnapshot) if has_own_snapshot is None else has_own_snapshot
+        )
         self._stored: dict[str, StateCopier[Any] | Attributes] = {}
         self._settings: dict[str, object] = {}  # as this process has passed them
-        self._active_defaults: dict[str, str] = {}
-        if self._is_own:
+        self._active_defaults: dict[str, str] = {}  # JSON texts by attribute; see `use`
+        if self._has_own_snapshot:
             return
         self._settings = {name: getattr(instance, name) for name in settings_of(self._type)}
         hints = annotations_of(part.type)
         self._check_class(hints)
-        nested = _find_parts(part, known, is_annotated=True)
+        nested = _find_parts(part, known, needs_exact_hint=True)
         for name, hint in hints.items():
             if name in nested:
                 known.append(nested[name].instance)
@@ -204,12 +210,12 @@ class Attributes:
                 or ClassVar in (hint, get_origin(hint))
                 or isinstance(hint, NOT_ATTRIBUTES)
             ):
-                self._stored[name] = self._copier(name, hint)
+                self._stored[name] = self._make_copier(name, hint)
         self._check_names()
         for name, value in self._values().items():
             self._check_settable(name, value)
 
-    def _copier(self, name: str, hint: Any) -> StateCopier[Any]:
+    def _make_copier(self, name: str, hint: Any) -> StateCopier[Any]:
         if handler := find_lease_handler(hint):
             raise TypeError(
                 f'{self._class}.{name} is plain data, so {handler} would never run when a lease '
@@ -232,13 +238,15 @@ class Attributes:
         )
         try:
             if isinstance(instance, msgspec.Struct) and not _has_plain_fields(instance):
-                return self._copier(name, hint)
-            return Attributes(part, self._context, known, is_own=False if is_record else None)
+                return self._make_copier(name, hint)
+            return Attributes(
+                part, self._context, known, has_own_snapshot=False if is_record else None
+            )
         except TypeError as error:
             if isinstance(instance, SupportsSnapshot):
                 return Attributes(part, self._context, known)
             with suppress(TypeError):
-                return self._copier(name, hint)
+                return self._make_copier(name, hint)
             raise error from None
 
     def _check_class(self, hints: Mapping[str, Any]) -> None:
@@ -284,7 +292,7 @@ class Attributes:
     def _missing_annotation(self, name: str, value: Any) -> TypeError:
         return TypeError(
             f'{self._class}.{name} has no annotation in the body of the class: add the line '
-            f'`{name}: {_type_of(value)}` there, not in `__init__`, as in a dataclass'
+            f'`{name}: {_suggest_annotation(value)}` there, not in `__init__`, as in a dataclass'
         )
 
     @property
@@ -299,15 +307,15 @@ class Attributes:
                 yield from stored.walk()
 
     @property
-    def is_own(self) -> bool:
+    def contains_own_snapshot(self) -> bool:
         """Whether this object, or a part in it, is stored by its own `snapshot`."""
         nested = (each for each in self._stored.values() if isinstance(each, Attributes))
-        return self._is_own or any(each.is_own for each in nested)
+        return self._has_own_snapshot or any(each.contains_own_snapshot for each in nested)
 
     @property
     def described(self) -> list[Attribute] | None:
         """The attributes for `schema.describe`; None if the object has its own snapshots."""
-        if self._is_own:
+        if self._has_own_snapshot:
             return None
         return [(name, each.type, self._default(name)) for name, each in self._stored.items()]
 
@@ -324,7 +332,7 @@ class Attributes:
 
     def _as_record(self, instance: Any) -> Any:
         """Return an object of this class as a value of `type`."""
-        if self._is_own:
+        if self._has_own_snapshot:
             return instance.snapshot()
         return self.type(**{name: self._read(instance, name) for name in self._stored})
 
@@ -336,18 +344,19 @@ class Attributes:
     def _default(self, name: str) -> Default | None:
         """Return the value that an attribute gets if an upgrade adds it, as its stored type.
 
-        With `default_factory=lambda: Semaphore(5)`, the holder knows better than the class. But in
-        data of earlier releases, which had no generic parts, a default of the class counts.
+        With `default_factory=lambda: Semaphore(5)` in the holder, `limit` is read from the object
+        that this factory makes. But if the part is not generic and its class has a default, that
+        one is used: data of earlier releases, which had no generic parts, rely on it.
         """
         own = _default_of_attribute(self._type, name)
-        made = self._made
-        if made is not None and (own is None or vars(self._type).get('__parameters__')):
-            default = _observed(lambda: self._read(made.make(), name))
+        holder_default = self._holder_default
+        if holder_default is not None and (own is None or vars(self._type).get('__parameters__')):
+            default = _default_by_trial(lambda: self._read(holder_default.make(), name))
             return default if own is None or own.is_constant else own
         stored = self._stored[name]
         if own is None or not isinstance(stored, Attributes):
             return own
-        return _observed(lambda: stored._as_record(own.make()))  # noqa: SLF001
+        return _default_by_trial(lambda: stored._as_record(own.make()))  # noqa: SLF001
 
     def _values(self) -> dict[str, Any]:
         return {name: getattr(self._instance, name) for name in self._stored}
@@ -365,7 +374,7 @@ class Attributes:
                 f'the part {self._part.path} is {self._instance!r:.200}, but a copy would be a '
                 f'{self._class}: replace a part only by an object of the same class'
             )
-        if self._is_own:
+        if self._has_own_snapshot:
             value = self._instance.snapshot()
             copy = msgspec.json.decode(msgspec.json.encode(value))
             check_round_trip(value, copy, f'{self._class}.snapshot()')
@@ -389,7 +398,7 @@ class Attributes:
 
     def _copier_of(self, name: str) -> StateCopier[Any]:
         stored = self._stored[name]
-        return stored if isinstance(stored, StateCopier) else self._copier(name, stored.type)
+        return stored if isinstance(stored, StateCopier) else self._make_copier(name, stored.type)
 
     def decode(self, state: Any, rules: Rules) -> Generator[None, None, Any]:
         """Return the values for `write`, yielding between short steps. Changes nothing.
@@ -397,7 +406,7 @@ class Attributes:
         state: a stored result of `view`; `UNSET` if an upgrade has added the object since then.
         rules: those of the protocol version under which it was stored.
         """
-        if self._is_own:
+        if self._has_own_snapshot:
             if state is msgspec.UNSET:
                 raise ValueError(
                     f'the stored data has no state for {self._class}.restore(): remove snapshot() '
@@ -428,11 +437,11 @@ class Attributes:
         return values
 
     def decode_migrated(self, state: object, place: str) -> Any:
-        """Like `decode`, for `migrate_backup`. What `state` lacks is left out, and so stays.
+        """Like `decode`, for `migrate_backup`. An attribute that `state` lacks keeps its value.
 
         place: where `state` is, for a `ValueError`.
         """
-        if self._is_own:
+        if self._has_own_snapshot:
             return deepcopy(state)  # `restore` may consume it
         if not isinstance(state, dict):
             raise ValueError(f'{place} must be a dict with the attributes of {self._class}')  # noqa: TRY004
@@ -485,9 +494,11 @@ class Attributes:
         return msgspec.json.encode(adopted)
 
     def use(self, schema: Schema, position: object) -> None:
-        """Take the first settings of added parts from this record of the active schema.
+        """Remember the defaults in the active schema, for the settings of parts that it adds.
 
         A replay of the upgrade must give the same state, even if the class has other settings now.
+
+        position: that of this object's record in `schema.types`, if it has one.
         """
         record = schema.types[position] if isinstance(position, int) else None
         fields = record.fields if isinstance(record, Record) else ()
@@ -525,7 +536,7 @@ class Attributes:
 
     def complete(self, state: Any, rules: Rules) -> Any:
         """Return a state of JSON types with all defaults filled in; see `Copier.complete`."""
-        if self._is_own:
+        if self._has_own_snapshot:
             return state
         return {
             name: stored.complete(state[name], rules)
@@ -591,9 +602,10 @@ class Attributes:
     def write(self, values: Any, *, is_snapshot: bool = False) -> None:
         """Replace the state of the object.
 
-        is_snapshot: raise if its own `restore` is async. An entry of the log must not fail by that.
+        is_snapshot: the values come from a snapshot. Only then is an async `restore` refused,
+            because a log entry that earlier releases have applied must not fail now.
         """
-        if self._is_own:
+        if self._has_own_snapshot:
             result = run_in(self._context(), self._instance.restore, values)
             if is_snapshot:
                 refuse_coroutine(result, f'{self._class}.restore()')
@@ -649,10 +661,11 @@ def _default_of_attribute(cls: Any, name: str) -> Default | None:
     return factory and default_of(field(default_factory=factory))
 
 
-def _observed(make: Callable[[], Any]) -> Default:
+def _default_by_trial(make: Callable[[], Any]) -> Default:
     """Return the default that makes a part. It counts as constant if two calls agree.
 
-    The code of the factory does not show that: the class of a part has methods, and checks.
+    `default_of` inspects the code of a factory instead, and the class of a part has more code
+    than it can prove to be constant.
     """
     try:
         return Default(make, is_constant=bool(make() == make()))
@@ -667,7 +680,7 @@ def _factory_of(default: Default | None) -> Any:
     return partial(deepcopy, default.make()) if default.is_constant else default.make
 
 
-def _type_of(value: Any) -> str:
+def _suggest_annotation(value: Any) -> str:
     """Return an annotation that fits to a value, such as `dict[str, int]`."""
     name = type(value).__name__
     if value is None:
@@ -677,10 +690,10 @@ def _type_of(value: Any) -> str:
     if isinstance(value, (list, set, frozenset)):
         return f'{name}[{_common_type(value, "ITEM")}]'
     if isinstance(value, tuple):
-        return f'{name}[{", ".join(map(_type_of, value))}]'
+        return f'{name}[{", ".join(map(_suggest_annotation, value))}]'
     return name if type(value) in SCALARS else 'TYPE'
 
 
 def _common_type(values: Any, default: str) -> str:
-    types = {_type_of(value) for value in values}
+    types = {_suggest_annotation(value) for value in values}
     return types.pop() if len(types) == 1 else default

@@ -33,8 +33,8 @@ class BlockingCluster(BlockingHandle, Generic[S]):
             print(counter.add(2))  # 2
 
     url, peers, state, data, token, tls, timeout, heartbeat, verify_every, changes, hold, may_fork,
-    client_token, operator_token, bind, peers_dns, expect, remove_after, restore, voter, sender,
-    receiver:
+    client_token, operator_token, bind, peers_dns, expect, remove_after, restore, retired, quota,
+    voter, sender, receiver:
         see `Cluster`, also for the errors raised. A transport runs in the thread of the node.
 
     Use it as `with BlockingCluster(…) as cluster:`. This waits until the cluster is ready. A

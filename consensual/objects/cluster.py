@@ -56,7 +56,7 @@ STOP_GRACE = 5.0
 NO_STATE: Any = None
 """The default of `state`, with a type that fits to each `Cluster[S]`."""
 
-_WAY_BACK = (
+_HOW_TO_REJOIN = (
     'To add this Cluster again, keep it running: call start() without ready() or a `with` block. '
     'If the other members have the data, erase this copy with node.operations.reset(). Then call '
     'node.attach_nodes() on a member'
@@ -309,7 +309,7 @@ class Cluster(NodeHandle[S]):
         try:
             for part in self._machine.parts:
                 part.connect(self._method_caller)
-            await _wait_for(self._receiver.start())
+            await _await_unless_none(self._receiver.start())
             await self.node.start()
             self._duties.start()
         except BaseException:
@@ -356,7 +356,7 @@ class Cluster(NodeHandle[S]):
         except NotMember as error:
             if self.node.status.role != 'detached':
                 raise
-            raise NotMember(f'{error}. {_WAY_BACK}') from None
+            raise NotMember(f'{error}. {_HOW_TO_REJOIN}') from None
 
     async def stop(self) -> None:
         """Stop the node, and release its address. It remains a member; see `Node.stop`.
@@ -383,7 +383,7 @@ class Cluster(NodeHandle[S]):
         finally:
             for part in self._machine.parts:
                 part.disconnect()
-            await _wait_for(self._receiver.stop())
+            await _await_unless_none(self._receiver.stop())
             await self._preparation.wait_stopped()
             await self._duties.wait_stopped()
             self._owning_loop = None
@@ -444,7 +444,7 @@ async def _until_exit() -> AsyncIterator[None]:
         timer.set(None)
 
 
-async def _wait_for(value: Awaitable[None] | None) -> None:
+async def _await_unless_none(value: Awaitable[None] | None) -> None:
     if value is not None:
         await value
 
@@ -466,7 +466,7 @@ def _check_addresses(url: str | URL, peers: Collection[str | URL]) -> tuple[URL,
 def _check_built_in_transport(
     url: URL, peers: list[URL], *, tls: 'TLS | None', bind: str | None, peers_dns: str | None
 ) -> None:
-    """Raise `InvalidAddress` or `InvalidParameters` unless these fit HTTP, or memory."""
+    """Raise `InvalidAddress` or `InvalidParameters` for what no built-in transport supports."""
     for address in (url, *peers):
         if address.scheme not in ('http', 'https', 'memory') or address.scheme != url.scheme:
             raise InvalidAddress(
@@ -504,7 +504,7 @@ def _check_own_transport(sender: object, receiver: object, **http_options: objec
 
 
 def _directory(data: str | Path) -> Path:
-    """Return `data` with `~` expanded, unless a directory of that very name has data already."""
+    """Return `data` with `~` expanded, unless the unexpanded path has data already."""
     path = Path(data)
     return path if any(path.glob('*.db')) else Path(os.path.expanduser(path))  # noqa: PTH111 - never raises
 

@@ -160,7 +160,7 @@ def at_caller(method: Any = None, *, cleans_up: bool = False) -> Any:
     @wraps(method)
     def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
         result = method(_proxy_of(self), *args, **kwargs)
-        # Only that of `asynccontextmanager`: a user's own class may allow several uses.
+        # Guard only results of `asynccontextmanager`: a user's own class may allow several uses.
         if isinstance(result, AsyncContextDecorator) and type(result).__module__ == 'contextlib':
             return SingleUse(result, call.__name__)
         return result

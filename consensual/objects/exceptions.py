@@ -35,7 +35,7 @@ not declare. No class of a user has that name."""
 
 _RESERVED = ConsensualError, BaseExceptionGroup, StopIteration, StopAsyncIteration
 
-_OF_OS_ERROR = 'errno', 'strerror', 'filename', 'filename2'
+_OS_ERROR_ATTRIBUTES = 'errno', 'strerror', 'filename', 'filename2'
 """They count as annotated, because only `__init__` would set them."""
 
 
@@ -60,7 +60,7 @@ class DeclaredClass:
     def __init__(self, cls: type[Exception]) -> None:
         self._cls = cls
         self._argument = Copier[object](Any, f'an argument of {cls.__name__}')
-        built_in = dict.fromkeys(_OF_OS_ERROR if issubclass(cls, OSError) else (), Any)
+        built_in = dict.fromkeys(_OS_ERROR_ATTRIBUTES if issubclass(cls, OSError) else (), Any)
         self._attributes = {
             name: Copier[object](hint, f'{cls.__name__}.{name}')
             for name, hint in (built_in | annotations_of(cls)).items()
@@ -102,7 +102,7 @@ class DeclaredClass:
         texts = {}
         for name, value in attributes_of(error).items():
             if name not in self._attributes:
-                with suppress(Exception):  # also of its `repr`, which the refusal calls
+                with suppress(Exception):  # even its `repr` can raise, for the error message
                     texts[name] = Raw(self._argument.encode(value, is_complete=True))
         for name in sorted(texts, key=lambda name: (len(texts[name]), name)):
             room -= len(json.encode([{name: texts[name]}, {'unannotated': [name]}]))
@@ -126,7 +126,7 @@ class DeclaredClass:
         for position, name in data.typed_args.items():
             args[position] = values[name]
         for name, value in {'args': tuple(args), **values}.items():
-            if value is None and isinstance(error, OSError) and name in _OF_OS_ERROR:
+            if value is None and isinstance(error, OSError) and name in _OS_ERROR_ATTRIBUTES:
                 continue  # its text would show a None that was assigned
             Exception.__setattr__(error, name, value)  # also in a frozen dataclass
         return error

@@ -75,21 +75,24 @@ class MethodMachine:
         self.has_initial_state = True
         self._active: ActiveSchema | None = None  # None while no version is active
         self._rules = INITIAL  # those of the active protocol version
-        self._decimal: Context | None = None  # None: the process's, as in protocol version 1
+        self._decimal_context: Context | None = (
+            None  # None: the process's, as in protocol version 1
+        )
         self._run_command = isolate(None)
         self.processors: dict[str, Processor] = {}
         self.queries: dict[str, Processor] = {}
         self._initial_problem: ValueError | None = None
         self._reported_caches: set[str] = set()
         self._omitted: set[str] = set()  # what captures have left out
-        self._attributes = divide(state, self._context_of_hooks)
-        self.parts = [part for each in self._attributes.values() for part in each.walk()]
-        self._discarded = DiscardedWrites(self._attributes)
+        self._components = divide(state, self._context_of_hooks)
+        self.parts = [part for each in self._components.values() for part in each.walk()]
+        self._discarded = DiscardedWrites(self._components)
         self.quota = ObjectQuota(self.parts)
         self._monitor = Monitor(self.parts)
         self._commands: dict[str, Method] = {}  # also their conditional forms
         # By command: its condition, if that takes no arguments.
         self._plain_conditions: dict[str, Callable[[None], object] | None] = {}
+        # By part and `Method.when_id`: the handler whose `when` the later commands reuse.
         self._first_with_condition: dict[tuple[ReplicatedPart, int], CommandHandler] = {}
         for part in self.parts:
             for name, method in part.methods.items():
@@ -116,8 +119,8 @@ class MethodMachine:
         """The schema of the commands and the state; see `raft.schema.compatibility`."""
         schema = describe(
             self._commands,
-            {prefix: attributes.described for prefix, attributes in self._attributes.items()},
-            {it.prefix: class_of(it.type) for it in self.parts if it.prefix in self._attributes},
+            {prefix: attributes.described for prefix, attributes in self._components.items()},
+            {it.prefix: class_of(it.type) for it in self.parts if it.prefix in self._components},
         )
         marks = [AT_LEASE_END + name for name, each in self._commands.items() if each.at_lease_end]
         return describe_names(marks, schema) if marks else schema
@@ -140,12 +143,12 @@ class MethodMachine:
     @property
     def components(self) -> Mapping[str, Attributes]:
         """The components of the state, by their prefixes."""
-        return self._attributes
+        return self._components
 
     @cached_property
     def has_own_snapshots(self) -> bool:
         """Whether a part is stored by its own `snapshot`."""
-        return any(attributes.is_own for attributes in self._attributes.values())
+        return any(attributes.contains_own_snapshot for attributes in self._components.values())
 
     @property
     def has_active_version(self) -> bool:
@@ -168,13 +171,17 @@ class MethodMachine:
         self._rules = rules_of(protocol_version)
         before = self._active
         context = None if program is None else context_of(program.environment)
-        if context is not None and context is not self._decimal and '"decimal"' in self.shape:
+        if (
+            context is not None
+            and context is not self._decimal_context
+            and '"decimal"' in self.shape
+        ):
             warn_if_different(context)
-        self._decimal, self._run_command = context, isolate(context)
+        self._decimal_context, self._run_command = context, isolate(context)
         active = None if program is None else find_active_schema(self.shape, program.shape)
         self.quota.use(active, self._rules, protocol_version)
         if active is not None:
-            for prefix, attributes in self._attributes.items():
+            for prefix, attributes in self._components.items():
                 attributes.use(active.active, active.active.state.get(prefix))
             if not active.has_whole_state:
                 self._run_command = self._discarded.watch(self._run_command, active, self._rules)
@@ -192,7 +199,7 @@ class MethodMachine:
     ) -> None:
         converted: Changes = []
         for prefix, name, downgrade in changes:
-            attributes = self._attributes[prefix]
+            attributes = self._components[prefix]
             value = await attributes.convert(name, downgrade, self._rules)
             converted.append((attributes, {name: value}))
         _write(converted)
@@ -211,7 +218,7 @@ class MethodMachine:
     def view(self) -> Any:
         """Return the state; see `MachineHooks.view`."""
         state = self._view(self._comparison())
-        return state[''] if self._is_single else state
+        return state[''] if self._is_only_component else state
 
     def restore(self, value: Any) -> None:
         """Replace the state by that of a snapshot."""
@@ -220,13 +227,13 @@ class MethodMachine:
 
     def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
         """Replace the state; see `MachineHooks.view`."""
-        state = {'': value} if self._is_single else value
+        state = {'': value} if self._is_only_component else value
         self._write_all((yield from self._decode(state, self._rules)), is_snapshot=True)
 
     @property
-    def _is_single(self) -> bool:
+    def _is_only_component(self) -> bool:
         """Whether the object is the only component. Then a snapshot omits its prefix ''."""
-        return [*self._attributes] == ['']
+        return [*self._components] == ['']
 
     def reset(self) -> None:
         """Return to the initial state. No version is active then."""
@@ -258,7 +265,7 @@ class MethodMachine:
             # Joined first, so that both run in one copy of the `decimal` context.
             holds = join_conditions(*method.bind_conditions(part.root, part.path))
             conditional = self._handler(part, method, name + CONDITIONAL)
-            conditional = replace(conditional, when=self._prepare(holds))
+            conditional = replace(conditional, when=self._wrap_condition(holds))
             self.processors[name + CONDITIONAL] = conditional_form(conditional)
             self._commands[name + CONDITIONAL] = method
         self.processors[name] = handler
@@ -267,18 +274,19 @@ class MethodMachine:
     def _add_conditions(
         self, part: ReplicatedPart, method: Method, handler: CommandHandler
     ) -> CommandHandler:
-        """Return a handler with conditions. Commands that share `when` then share its line."""
+        """Return a handler with conditions. Commands with the same `when` share a waiting line."""
         when, unless = method.bind_conditions(part.root, part.path)
         if unless is not None:
-            handler = replace(handler, unless=partial(reading.run, self._prepare(unless)))
-        when = partial(reading.run, self._prepare(when))
+            handler = replace(handler, unless=partial(reading.run, self._wrap_condition(unless)))
+        when = partial(reading.run, self._wrap_condition(when))
         handler = replace(handler, when=when, when_key=method.when_key)
         first = self._first_with_condition.setdefault((part, method.when_id), handler)
         return replace(handler, when=first.when, when_key=first.when_key)
 
-    def _prepare(self, condition: Callable[[Any], object]) -> Callable[[Any], object]:
+    def _wrap_condition(self, condition: Callable[[Any], object]) -> Callable[[Any], object]:
+        """Return a condition that runs in the cluster's `decimal` context and marks refusals."""
         holds = self.quota.marking_refusals(condition)
-        return lambda packed: run_in(self._decimal, holds, packed)
+        return lambda packed: run_in(self._decimal_context, holds, packed)
 
     def _encode_call(
         self, action: Any, arguments: Sequence[Any], keywords: Mapping[str, Any]
@@ -337,19 +345,19 @@ class MethodMachine:
 
         return CommandHandler(
             apply,
-            decode=self._with_hooks(method, decode),
+            decode=self._in_hook_context(method, decode),
             check=partial(self._check, name),
             empty='{}',
-            complete=self._with_hooks(method, complete),
+            complete=self._in_hook_context(method, complete),
             narrow=downgrade,
-            validate=self._with_hooks(method, lambda text: method.validate(text, self._rules)),
+            validate=self._in_hook_context(method, lambda text: method.validate(text, self._rules)),
             unversioned=packer.without_marks,
         )
 
     def _context_of_hooks(self) -> Context | None:
-        return self._decimal if self._rules.hooks_share_context else None
+        return self._decimal_context if self._rules.hooks_share_context else None
 
-    def _with_hooks(self, method: Method, read: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    def _in_hook_context(self, method: Method, read: Callable[[Any], Any]) -> Callable[[Any], Any]:
         """Return a function that reads the arguments of a method in the context of their hooks."""
         if not method.packer.has_hooks:
             return read
@@ -361,7 +369,7 @@ class MethodMachine:
     def _query(self, part: ReplicatedPart, method: Method) -> Processor:
         """Return a function that runs a query with its arguments: a record, or a dict."""
         run = method.bind(part.root, part.path)
-        decode = self._with_hooks(method, method.decode)
+        decode = self._in_hook_context(method, method.decode)
 
         def handle(arguments: Any) -> Any:
             if not isinstance(arguments, method.packer.type):  # from `Client`, REST or `Node.query`
@@ -372,7 +380,7 @@ class MethodMachine:
                     raise InvalidParameters(
                         f'invalid arguments of {method.name}: {error}'
                     ) from error
-            return run_in(self._decimal, run, arguments)
+            return run_in(self._decimal_context, run, arguments)
 
         return partial(reading.run, handle)
 
@@ -426,7 +434,7 @@ class MethodMachine:
 
     def warn_of_ignored_settings(self) -> None:
         """Log the settings of this version that differ from the state, which must be current."""
-        for attributes in self._attributes.values():
+        for attributes in self._components.values():
             for text in attributes.find_ignored_settings():
                 logger.warning('%s', text)
 
@@ -439,7 +447,7 @@ class MethodMachine:
         """Return the state. Raises `ValueError` if a copy could behave differently."""
         state = Divided(
             (prefix, attributes.view(comparison, self._rules))
-            for prefix, attributes in self._attributes.items()
+            for prefix, attributes in self._components.items()
         )
         schema = self._active
         if schema is None or schema.has_whole_state:
@@ -457,10 +465,10 @@ class MethodMachine:
         """
         # An object without attributes may have become a mere holder of parts.
         stored = {prefix for prefix, value in state.items() if prefix or value != {}}
-        if unknown := sorted(stored - self._attributes.keys()):
+        if unknown := sorted(stored - self._components.keys()):
             raise ValueError(f'the stored state has {unknown}, which this version does not have')
         changes = []
-        for prefix, attributes in self._attributes.items():
+        for prefix, attributes in self._components.items():
             values = yield from attributes.decode(state.get(prefix, msgspec.UNSET), rules)
             changes.append((attributes, values))
         return changes
@@ -573,7 +581,7 @@ class ObjectMachine(MethodMachine):
             return msgspec.json.encode(
                 {
                     prefix: attributes.complete(state[prefix], self._rules)
-                    for prefix, attributes in self._attributes.items()
+                    for prefix, attributes in self._components.items()
                 }
             ).decode()
 

@@ -55,27 +55,27 @@ class _Reading(local):
     Other threads and tasks do not, even an eager task whose first step runs inside of the query.
     """
 
-    _reader: object = None
+    _reading_task: object = None
 
     def run(self, function: Callable[..., R], *arguments: Any) -> R:
         """Call a function that reads the object."""
-        outer = self._reader
-        self._reader = self._find_runner()
+        outer = self._reading_task
+        self._reading_task = self._find_task()
         try:
             return function(*arguments)
         finally:
-            self._reader = outer
+            self._reading_task = outer
 
     def is_active(self) -> bool:
         """Return whether `run` has called the running code.
 
         False while an entry is applied, which must have the same effect as in earlier releases.
         """
-        if self._reader is None or is_in_handler():
+        if self._reading_task is None or is_in_handler():
             return False
-        return self._reader is self._find_runner()
+        return self._reading_task is self._find_task()
 
-    def _find_runner(self) -> object:
+    def _find_task(self) -> object:
         """Return the running task. Outside of tasks, this object stands for the thread."""
         try:
             return current_task() or self
@@ -135,11 +135,14 @@ class Method:
         self._signature = _signature_of(function)
         self.parameters = [*self._signature.parameters.values()][1:]
         names = [each.name for each in self.parameters]
-        self._when_names = () if when is None else _names_for(when, names, self.name)
-        self._unless_names = () if unless is None else _names_for(unless, names, self.name)
+        self._when_names = () if when is None else _parameters_of_condition(when, names, self.name)
+        self._unless_names = (
+            () if unless is None else _parameters_of_condition(unless, names, self.name)
+        )
         if unless is not None and when is None:
             raise TypeError(f'{self.name} has `unless`, but waits for nothing: add `when`')
-        # Equal for the commands of a part whose `when` always has the same result or error.
+        # Commands of one part share their condition if this id is equal. They cannot if `when`
+        # takes their arguments, or if `raises` changes its errors.
         self.when_id = id(function if self._when_names or raises else when)
         if at_lease_end and names != ['lease']:
             raise TypeError(f'{self.name} must have one parameter beside self: `lease: Lease`')
@@ -213,7 +216,8 @@ class Method:
 
     @cached_property
     def _has_marked_result(self) -> bool:
-        if 'return' not in self.hints:  # a node reports that
+        """Whether the result can need marks, which a caller asks for by the flag `EXACT`."""
+        if 'return' not in self.hints:  # `result` raises for this on the node
             return False
         form = self.result.form
         return form.has_zones or form.has_marked_fields
@@ -309,12 +313,12 @@ class Method:
             arguments = msgspec.json.decode(text)
             for name in self._unless_names:
                 if arguments.get(name) is not None:
-                    return _select(text, self._when_names + self._unless_names)
+                    return _select_arguments(text, self._when_names + self._unless_names)
         return self.when_key(text)
 
     def when_key(self, text: str) -> str:
         """Like `condition_key`, for `when` alone."""
-        return _select(text, self._when_names)
+        return _select_arguments(text, self._when_names)
 
     def bind_conditions(
         self, root: object, path: str
@@ -478,6 +482,7 @@ class Method:
         return run_in_scope if path and self.is_command else run
 
     def _write_result(self, result: object, packed: object, active: Rules) -> Any:
+        """Return a result as JSON types; with marks only if the call had the flag `EXACT`."""
         if type(packed) is not self.packer.exact_type:
             return self.result.write_result(result, active.for_plain_results)
         if self.result.type is float and type(result) is float and not isfinite(result):
@@ -505,7 +510,7 @@ def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
     return inspect.signature(function)
 
 
-def _select(text: str, names: tuple[str, ...]) -> str:
+def _select_arguments(text: str, names: tuple[str, ...]) -> str:
     """Return a text for those of the packed arguments that have these names."""
     if not names:
         return ''
@@ -513,7 +518,7 @@ def _select(text: str, names: tuple[str, ...]) -> str:
     return msgspec.json.encode({it: arguments[it] for it in names if it in arguments}).decode()
 
 
-def _names_for(when: Any, names: list[str], method: str) -> tuple[str, ...]:
+def _parameters_of_condition(when: Any, names: list[str], method: str) -> tuple[str, ...]:
     """Return the parameters of a command that its condition takes. Raises `TypeError`."""
     if not callable(when) or inspect.iscoroutinefunction(when) or hasattr(when, MARK):
         raise TypeError(

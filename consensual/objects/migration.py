@@ -1,4 +1,4 @@
-"""`migrate_backup`: converts a backup for a class that does not contain the old one.
+"""`migrate_backup`: converts a backup for a class whose changes no upgrade allows.
 
 Two checks keep data from vanishing. The codec refuses a field that its class lacks; see
 `Rules.migrating`. Then the new state is written, and must have all that went in. That finds items
@@ -99,11 +99,11 @@ def migrate_backup(
     attributes = read_attributes(contents)
     timers = take_timers(contents)
     if convert is not None:
-        _run(convert, attributes, timers)
+        _run_convert(convert, attributes, timers)
     with localcontext(context_of(version.environment)):
-        _load_attributes(machine, _copy(attributes, 'state'))
-        loaded = _load_timers(machine, _copy(timers, 'timers'), contents.schedule)
-        _run_hooks(machine, loaded)
+        _load_attributes(machine, _copy_json(attributes, 'state'))
+        loaded = _load_timers(machine, _copy_json(timers, 'timers'), contents.schedule)
+        _run_after_migration(machine, loaded)
     machine.locks.restore(contents.state['locks'])
     machine.quota.set_limit(contents.state.get('quota'))
     machine.has_initial_state = True
@@ -141,7 +141,7 @@ def _check_convertible(contents: BackupContents, source: Path) -> None:
         )
 
 
-def _run(convert: Convert, attributes: JsonObject, timers: list[JsonObject]) -> None:
+def _run_convert(convert: Convert, attributes: JsonObject, timers: list[JsonObject]) -> None:
     before = json.encode([attributes, timers])
     result = convert(attributes, timers)
     # A result alone is no mistake: a lambda can return what it has popped.
@@ -152,7 +152,7 @@ def _run(convert: Convert, attributes: JsonObject, timers: list[JsonObject]) -> 
         )
 
 
-def _copy(value: object, name: str) -> Any:
+def _copy_json(value: object, name: str) -> Any:
     """Return a copy of JSON types. Raises `ValueError` for others: NaN would become null."""
     try:
         copy = json.decode(json.encode(value, enc_hook=repr))
@@ -228,7 +228,7 @@ def _check_key(timer: StoredTimer, paths: Collection[str], schedule: Schedule) -
         )
 
 
-def _run_hooks(machine: ObjectMachine, timers: list[StoredTimer]) -> None:
+def _run_after_migration(machine: ObjectMachine, timers: list[StoredTimer]) -> None:
     """Call the methods with `after_migration`, those of a part before those of its holder."""
     for part in reversed(machine.parts):
         part.register()  # for `estimate_size`, if a failed call had this object before

@@ -75,6 +75,7 @@ class Preparation:
 
     @property
     def _announcement(self) -> tuple[str, list[str]]:
+        """The key and the commands that this node has to announce; see `LACKS`."""
         if self._machine.has_active_version:
             return self._node_id + LACKS, self._machine.missing_commands
         return self._node_id, self._machine.commands

@@ -12,7 +12,10 @@ from consensual.raft.errors import InvalidParameters
 from consensual.raft.quota import NEARLY_FULL, QuotaKeeper
 
 STILL_FULL = 0.95
-"""A quota that was used up is reported so down to this share: a backlog hovers at the limit."""
+"""A full quota is reported until its use falls below this fraction.
+
+A backlog hovers at the limit, so the problem would otherwise come and go.
+"""
 
 ADVICE = (
     'Run more workers, drop failed jobs, or keep results for a shorter time. Or give all nodes '

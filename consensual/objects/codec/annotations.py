@@ -69,13 +69,13 @@ class _Resolved(NamedTuple):
     """An annotation without what is only wrapped around it.
 
     aliases: the `type` aliases that have led to it.
-    is_known: msgspec can remove those wrappers, too.
+    is_known_to_msgspec: msgspec can remove those wrappers, too.
     """
 
     core: Any
     metas: list[Meta]
     aliases: list[Any]
-    is_known: bool
+    is_known_to_msgspec: bool
 
     @property
     def origin(self) -> Any:
@@ -91,7 +91,7 @@ class _Resolved(NamedTuple):
 def _resolve(annotation: Any) -> _Resolved:
     metas: list[Meta] = []
     aliases: list[Any] = []
-    is_known = True
+    is_known_to_msgspec = True
     while True:
         origin = get_origin(annotation)
         arguments = get_args(annotation)
@@ -100,23 +100,25 @@ def _resolve(annotation: Any) -> _Resolved:
             annotation = arguments[0]
         elif origin in _QUALIFIERS or getattr(origin, '_name', None) == 'ReadOnly':
             annotation = arguments[0]
-            is_known = is_known and origin in _QUALIFIERS
+            is_known_to_msgspec = is_known_to_msgspec and origin in _QUALIFIERS
         elif isinstance(annotation, TypeVar):  # in a generic class without arguments
             annotation = Any if annotation.__bound__ is None else annotation.__bound__
         elif type(origin or annotation).__name__ == 'TypeAliasType':
             if annotation in aliases:
                 raise RecursionError
             aliases.append(annotation)
-            is_known = is_known and type(origin or annotation).__module__ == 'typing'
+            is_known_to_msgspec = (
+                is_known_to_msgspec and type(origin or annotation).__module__ == 'typing'
+            )
             annotation = substitute(annotation.__value__, annotation)
         elif hasattr(annotation, '__supertype__'):  # a `NewType`
             annotation = annotation.__supertype__
         elif (meant := find_stand_in(annotation)) is not None:
             annotation = meant
-            is_known = False
+            is_known_to_msgspec = False
         else:
             return _Resolved(
-                NoneType if annotation is None else annotation, metas, aliases, is_known
+                NoneType if annotation is None else annotation, metas, aliases, is_known_to_msgspec
             )
 
 
@@ -156,7 +158,7 @@ class FormFinder:
         can_have_limits = isinstance(form, Leaf) or resolved.origin in _COLLECTIONS
         if not can_have_limits:
             _refuse_limits(resolved.metas, form.name)
-        if not resolved.is_known:
+        if not resolved.is_known_to_msgspec:
             form.is_foreign = True
         return form
 
@@ -164,7 +166,7 @@ class FormFinder:
         """Return the form of a record or a registered class; None for any other type."""
         core = resolved.core
         # `A | B` is equal to `B | A`, but its tags can differ. The `repr` shows the order.
-        key = core, repr(core), is_titled, resolved.is_known
+        key = core, repr(core), is_titled, resolved.is_known_to_msgspec
         form = self._classes.get(key)
         if form is not None:
             return form
@@ -285,7 +287,7 @@ def _is_recursive_json(resolved: _Resolved) -> bool:
     if not (is_union or resolved.aliases):
         return False
     is_recursive = False
-    for end in _ends_of(resolved.core, resolved.aliases):
+    for end in _innermost_types(resolved.core, resolved.aliases):
         if isinstance(end, str | ForwardRef):
             is_recursive = is_recursive or is_union
         elif isinstance(end, _Resolved):
@@ -295,7 +297,7 @@ def _is_recursive_json(resolved: _Resolved) -> bool:
     return is_recursive
 
 
-def _ends_of(annotation: Any, outer: list[Any]) -> Iterator[Any]:
+def _innermost_types(annotation: Any, outer: list[Any]) -> Iterator[Any]:
     """Yield what is inside of all unions, lists and dicts; an outer alias as `_Resolved`."""
     resolved = _resolve(annotation)
     origin = get_origin(resolved.core)
@@ -305,6 +307,6 @@ def _ends_of(annotation: Any, outer: list[Any]) -> Iterator[Any]:
         yield resolved
     elif origin in _UNIONS or cls is list or (cls is dict and arguments[:1] == (str,)):
         for each in arguments:
-            yield from _ends_of(each, outer + resolved.aliases)
+            yield from _innermost_types(each, outer + resolved.aliases)
     else:
         yield resolved.core

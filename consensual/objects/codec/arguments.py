@@ -191,7 +191,7 @@ class Arguments:
         arguments = copier.restore(text)
         try:
             return copier.encode(arguments, LEGACY).decode()
-        except ValueError:  # perhaps only because `==` is the wrong question
+        except ValueError:  # `LEGACY` compares by `==`, which can fail for an exact copy
             plain = copier.describe(arguments, CURRENT.unmarked)
             copy = copier.restore(copier.complete(plain.decode(), LEGACY), LEGACY)
             if copier.describe(copy, CURRENT.unmarked) != plain:

@@ -125,9 +125,9 @@ class StateCopier(Copier[T]):
     def _view_record(
         self, form: Record, value: object, comparison: Comparison, rules: Rules, place: str
     ) -> Divided | None:
-        is_kept = rules.keeps_numbers or not self.form.is_native
-        if rules.version.has_schemas or is_kept:
-            fill_in_own_defaults(value, as_they_are=is_kept)
+        keeps_default_types = rules.keeps_numbers or not self.form.is_native
+        if rules.version.has_schemas or keeps_default_types:
+            fill_in_own_defaults(value, as_they_are=keeps_default_types)
         if not (items := read_fields(form, value)):
             return None
         comparison.check_owners(self.name, [value])

@@ -64,7 +64,7 @@ def is_small(value: object) -> bool:
 
 
 def _take_apart(values: list[Any], columns: list[list[Any]], room: int) -> int:
-    """Return how many values are directly in some of one class, and add those to `columns`.
+    """Add the items or fields of values of one class to `columns`. Return how many there are.
 
     room: containers with more items than this are only counted.
     """
@@ -207,7 +207,8 @@ _OBJECT_SIZE = object.__basicsize__
 _PAGE_SIZE = (1 << 16) // _OBJECT_SIZE
 """The bytes of `Places` for 64 KiB of memory."""
 
-_MAX_MARK = 255
+_MAX_NUMBER = 255
+"""`Places` numbers its names in one byte. All further names share the last number."""
 
 
 class Places:
@@ -221,18 +222,18 @@ class Places:
 
     def __init__(self) -> None:
         self._pages: defaultdict[int, bytearray] = defaultdict(partial(bytearray, _PAGE_SIZE))
-        self._marks: dict[str, int] = {}  # by name: the byte of its objects, from 1 on
+        self._numbers: dict[str, int] = {}  # by name: the byte of its objects, from 1 on
 
     def add(self, ids: Sequence[int], name: str) -> tuple[int, str] | None:
         """Record objects. Return the id and the earlier place of the first one that is known."""
-        mark = self._marks.setdefault(name, min(len(self._marks) + 1, _MAX_MARK))
+        place_number = self._numbers.setdefault(name, min(len(self._numbers) + 1, _MAX_NUMBER))
         pages = self._pages
         for each in ids:
             page = pages[each >> 16]
             slot = (each & 0xFFFF) // _OBJECT_SIZE
             if found := page[slot]:
-                return each, 'the state' if found == _MAX_MARK else [*self._marks][found - 1]
-            page[slot] = mark
+                return each, 'the state' if found == _MAX_NUMBER else [*self._numbers][found - 1]
+            page[slot] = place_number
         return None
 
 

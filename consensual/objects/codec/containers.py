@@ -178,7 +178,7 @@ class Mapping(Collection):
 
     @property
     def has_plain_keys(self) -> bool:
-        """Whether the copy of a key is that of the same value, although each key is a string.
+        """Whether a key is read back as it would be as a value, although JSON makes it a string.
 
         With `Literal['404', 500]`, the decoder cannot tell '404' from a number.
         """
@@ -197,11 +197,11 @@ class Mapping(Collection):
         if type(value) is not dict or self.is_limited:
             self._check_class(value, rules)
             self._check_length(len(value))
-        has_texts = self._key_type is str
+        has_str_keys = self._key_type is str
         verbatim = self.item.verbatim
         state = {}
         for key, item in value.items():
-            name = key if has_texts and type(key) is str else self.write_key(key, rules)
+            name = key if has_str_keys and type(key) is str else self.write_key(key, rules)
             try:
                 state[name] = item if type(item) in verbatim else self.item.write(item, rules)
             except Misfit as error:
@@ -251,8 +251,8 @@ class Pairs(Collection):
         self.pairs = Items(GenericAlias(list, pair.annotation), list, pair)
 
     @property
-    def is_known(self) -> bool:
-        """See `Form.is_known`."""
+    def is_known_to_msgspec(self) -> bool:
+        """See `Form.is_known_to_msgspec`."""
         return False
 
     @property
@@ -282,7 +282,7 @@ Convert = Callable[[Any, Rules], Any]
 
 
 def convert_items(functions: Iterable[Convert], items: Iterable[Any], rules: Rules) -> list[Any]:
-    """Return what each function makes of the item at its position. Adds that to a `Misfit`."""
+    """Return what each function makes of the item at its position. A `Misfit` gets the index."""
     results: list[Any] = []
     try:
         for convert, item in zip(functions, items, strict=False):

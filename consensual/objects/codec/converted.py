@@ -61,8 +61,8 @@ class Converted(Form):
         return (self.stored,)
 
     @property
-    def is_known(self) -> bool:
-        """See `Form.is_known`."""
+    def is_known_to_msgspec(self) -> bool:
+        """See `Form.is_known_to_msgspec`."""
         return False
 
     @property
@@ -72,7 +72,7 @@ class Converted(Form):
 
     @cached_property
     def loaded_classes(self) -> set[type]:
-        """The classes that are known to be those of their copies."""
+        """The classes whose objects keep their class in a copy, so that `write` need not try it."""
         if self.runs_code or self.cls not in (Path, PurePath):
             return {self.cls}
         return {self.cls, type(self.cls())}  # a `Path` loads as a `PosixPath`
@@ -144,9 +144,8 @@ class Model(Converted):
         if rules.purpose.is_migrating:
             return self._parse_migrated(text, rules)
         stored = self.stored.read(text, rules)
-        if (
-            rules.purpose.is_untyped and stored.model__set is None
-        ):  # a field is set if the JSON has it
+        if rules.purpose.is_untyped and stored.model__set is None:
+            # Without "$set", a field is set if the JSON has it.
             names = split_object(text).keys() & self.cls.model_fields.keys()
             stored = replace(stored, model__set=dict.fromkeys(names, True))
             if rules.has_marks:

@@ -48,7 +48,7 @@ class CurrentCopier:
         writing = rules.for_calls if is_complete else rules.new
         text = self._write(value, writing)
         copy = self._read(text, writing)  # in the log, a text that cannot be read stops all nodes
-        if self._form.needs_trial and not self._has_text(copy, text, writing):
+        if self._form.needs_trial and not self._is_written_as(copy, text, writing):
             self._try_copy(value, rules.for_calls)  # without the changes of hooks
         return text
 
@@ -101,7 +101,7 @@ class CurrentCopier:
         except ENCODING_ERRORS as error:
             raise self._explain(error) from error.__cause__
 
-    def _has_text(self, value: object, text: bytes, rules: Rules) -> bool:
+    def _is_written_as(self, value: object, text: bytes, rules: Rules) -> bool:
         try:
             return self._write(value, rules) == text
         except ValueError:

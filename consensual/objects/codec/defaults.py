@@ -53,7 +53,7 @@ def default_of(field: Any) -> Default | None:
     """Return the default of a field of `dataclasses`, `msgspec.structs` or `msgspec.inspect`."""
     factory = field.default_factory
     value = field.default
-    # `decorators.Method` wraps the default of a parameter in this way.
+    # `methods.Method` wraps the default of a parameter in this way.
     if isinstance(factory, partial) and factory.func is deepcopy:
         return Default(factory, is_constant=True)
     if factory not in (MISSING, msgspec.NODEFAULT):

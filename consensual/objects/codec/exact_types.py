@@ -136,7 +136,7 @@ class ExactTypes:
                 return {form.cls: partial(_check_models, self._find_fields(stored))}
             case Converted():
                 checks: Checks = dict.fromkeys(form.loaded_classes, _check_nothing)
-                return _by_form(checks) if form.is_ipv6 else checks
+                return _needing_form(checks) if form.is_ipv6 else checks
             case Record():
                 return self._find_record_checks(form)
         return {}
@@ -173,7 +173,7 @@ class ExactTypes:
                 found = {float: found[float]}
             if member in form.tagged:
                 # Among rivals, the form may choose another member than the one that is checked.
-                found = _by_form(found) if member.cls in form.by_class else {}
+                found = _needing_form(found) if member.cls in form.by_class else {}
             checks |= found
         return checks
 
@@ -188,7 +188,7 @@ class ExactTypes:
         if isinstance(form, Pairs) or (form.is_set and not isinstance(form.item, Leaf)):
             return {}
         checks: Checks = {form.cls: partial(_check_arrays, items)}
-        return _by_form(checks) if form.is_set else checks
+        return _needing_form(checks) if form.is_set else checks
 
     def _find_record_checks(self, form: Record) -> Checks:
         if isinstance(form, DictRecord):
@@ -199,7 +199,7 @@ class ExactTypes:
         if not _has_only_fields(form) or (needs_form and self._rules.is_legacy):
             return {}
         checks: Checks = {form.cls: partial(_check_records, self._find_fields(form))}
-        return _by_form(checks) if needs_form else checks
+        return _needing_form(checks) if needs_form else checks
 
     def _find_fields(self, form: Record) -> dict[str, Checks]:
         """Return the checks of the fields, by name."""
@@ -212,8 +212,9 @@ class ExactTypes:
         return self._fields[form]
 
     def _add_odd(self, field: Field, checks: Checks) -> Checks:
+        """Return the checks with those for values beside the annotation; see `Field.is_odd`."""
         if field.prefers_values:
-            checks = _by_form(checks | self._find_checks(field.values_form))
+            checks = _needing_form(checks | self._find_checks(field.values_form))
         if (odd := field.odd_default) is None:
             return checks
         cls = type(odd.value)
@@ -236,7 +237,7 @@ def _has_only_fields(form: Record) -> bool:
     return {*slots_of(cls)} == (set() if cls.__dictoffset__ else {*form.fields})
 
 
-def _by_form(checks: Checks) -> Checks:
+def _needing_form(checks: Checks) -> Checks:
     """Return the same checks, for values that only their form can write."""
 
     def check_and_note(check: Check, values: list[Any], survey: Survey) -> None:

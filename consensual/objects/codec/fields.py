@@ -7,6 +7,8 @@ says how to read the field::
     {"price": "0", "kind": "mail", "$as": {"price": "default", "kind": "values"}}
 
 None needs no mark: with `note: str = None`, null can mean nothing else.
+
+A value that does not fit to its annotation in such a way is called *odd*, and so is its field.
 """
 
 from collections.abc import Callable
@@ -97,7 +99,12 @@ class Field:
 
     @cached_property
     def can_be_missing(self) -> bool:
-        """Whether a text can lack it. Schemas and tags count each `pydantic.Field` as a default."""
+        """Whether a text can lack this field.
+
+        That is not always `not is_required`. In a dataclass, `count: int = pydantic.Field(gt=0)`
+        looks like a default but gives no value, so a text must have `count`. `is_required` is False
+        for it all the same, because stored schemas and the tags of unions depend on that.
+        """
         return self._factory is not None if is_model_field(self.default) else not self.is_required
 
     def make_default(self, rules: Rules) -> Any:
@@ -109,7 +116,11 @@ class Field:
         return self.convert(default) if rules.keeps_numbers and self.form.has_floats else default
 
     def convert(self, default: object) -> object:
-        """Return a default as the schema has it."""
+        """Return a default as the schema has it: 0.0 for `price: float = 0`.
+
+        It uses `LEGACY` under every protocol version, as the defaults in schemas do: an unchanged
+        class must have the same schema in all releases.
+        """
         try:
             text = encode(self.form.write(default, LEGACY.for_calls))
             return self.form.read(text, LEGACY.for_calls)
@@ -128,7 +139,12 @@ class Field:
 
     @cached_property
     def odd_default(self) -> OddDefault | None:
-        """The default, if it does not fit and can be stored all the same."""
+        """The default, if it does not fit and can be stored all the same.
+
+        `CURRENT` decides whether it fits. But the text for `Mark.DEFAULT` is always that of
+        protocol version 4, the first with marks: `read_marked` recognises the default by comparing
+        stored texts with it, so it must not change with a release.
+        """
         default = self._find_declared_default()
         if default is NODEFAULT or default is UNSET:
             return None
@@ -139,7 +155,7 @@ class Field:
             return OddDefault(None, b'null', Mark.NONE)
         if type(default) is float and not isfinite(default):
             return OddDefault(default, encode(repr(default)), Mark.FLOAT)
-        with suppress(ValueError):  # stored records are compared with this text, so it must stay
+        with suppress(ValueError):
             return OddDefault(default, encode(self.normalise(default, RULES[4])), Mark.DEFAULT)
         with suppress(ValueError):
             return OddDefault(default, encode(Json().write(default, CURRENT.exact)), Mark.JSON)
@@ -169,7 +185,7 @@ class Field:
 
     @cached_property
     def prefers_values(self) -> bool:
-        """Whether the class has made values of the enums in this field."""
+        """Whether this field has enums whose members `use_enum_values` replaces by their values."""
         return self.has_enum_values and self.values_form is not self.form
 
     @cached_property

@@ -92,7 +92,7 @@ def special_number(number: float) -> str:
 
 
 def difference(value: Any, copy: Any) -> str:
-    """Return the reason why a value does not fit whose copy differs."""
+    """Return the reason for a `Misfit` if a value differs from its copy."""
     if isinstance(value, float) and not isfinite(value):
         return special_number(value)
     return (
@@ -128,7 +128,7 @@ class Form:
     is_foreign = False
     is_float = is_decimal = is_set = False
     hooks: Sequence[Callable[[Any], object]] = ()
-    ignores_fields = False  # msgspec's decoder drops the fields that the class does not have
+    drops_unknown_fields = False  # msgspec's decoder drops the fields that the class does not have
     omits_defaults = False  # msgspec's encoder leaves out the fields that have their defaults
 
     def __init__(self, annotation: Any, name: str) -> None:
@@ -157,7 +157,7 @@ class Form:
         return ()
 
     @property
-    def is_known(self) -> bool:
+    def is_known_to_msgspec(self) -> bool:
         """Whether msgspec handles this annotation, provided that it handles the parts."""
         return True
 
@@ -167,7 +167,7 @@ class Form:
         return False
 
     @property
-    def is_uncertain(self) -> bool:
+    def can_alter_stored(self) -> bool:
         """Whether that code can change or reject a stored value, which only a trial shows."""
         return self.runs_code
 
@@ -223,16 +223,16 @@ class Form:
 
         msgspec is not asked: when it rejects a recursive class, it may cache a part of it.
         """
-        return all(each.is_known and not each.is_foreign for each in self.tree)
+        return all(each.is_known_to_msgspec and not each.is_foreign for each in self.tree)
 
     has_hooks = _anywhere('hooks')
     runs_user_code = _anywhere('runs_code')
-    needs_trial = _anywhere('is_uncertain')
+    needs_trial = _anywhere('can_alter_stored')
     has_floats = _anywhere('is_float')
     has_decimals = _anywhere('is_decimal')
     has_sets = _anywhere('is_set')
     has_zones = _anywhere('is_zoned')
-    has_records = _anywhere('ignores_fields')
+    has_records = _anywhere('drops_unknown_fields')  # not those that refuse unknown fields
     has_marked_fields = _anywhere('marks_fields')
     has_omitted_defaults = _anywhere('omits_defaults')
     has_hidden_defaults = _anywhere('hides_defaults')
@@ -260,9 +260,11 @@ class Form:
             value = self.decode(text)
         except (msgspec.ValidationError, TypeError):
             return self.parse(text, rules)
-        return value if self._is_decoded(value, bytes(text), rules) else self.parse(text, rules)
+        return (
+            value if self._agrees_with_parse(value, bytes(text), rules) else self.parse(text, rules)
+        )
 
-    def _is_decoded(self, value: object, text: bytes, rules: Rules) -> bool:
+    def _agrees_with_parse(self, value: object, text: bytes, rules: Rules) -> bool:
         """Return True if `parse` would certainly return the value that msgspec has decoded."""
         if rules.purpose.is_untyped and self.has_marked_fields:
             return False
@@ -273,9 +275,9 @@ class Form:
                 return False
         if rules.purpose.is_new and self.has_decimals and may_have_nan(encode(value)):
             return False
-        return not (rules.keeps_numbers and self.has_floats) or self._is_kept(value, text)
+        return not (rules.keeps_numbers and self.has_floats) or self._has_kept_ints(value, text)
 
-    def _is_kept(self, value: object, text: bytes) -> bool:
+    def _has_kept_ints(self, value: object, text: bytes) -> bool:
         """Return whether msgspec has decoded a stored text without making a float of an int."""
         own = self.encode_again(value)
         if own == text or self.has_omitted_defaults:

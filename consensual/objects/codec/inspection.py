@@ -83,9 +83,10 @@ def hints_of(cls: Any) -> dict[str, Any]:
 
 
 def seal(annotation: Any) -> Any:
-    """Return an evaluated annotation for a field of a generated class.
+    """Return an annotation that is not evaluated again as a field of a generated class.
 
     A recursive alias still has its own name in it, which would be looked up in the wrong module.
+    So it is wrapped in a `NewType`, into which `get_type_hints` does not look.
     """
     is_open = isinstance(annotation, ForwardRef) or any(
         seal(each) is not each for each in get_args(annotation)

@@ -172,7 +172,7 @@ class LegacyCopier(CurrentCopier):
             return UNSET if form.has_records and _find_lost_fields(value, text) else value
         own = form.encode_again(value) if rules.keeps_numbers else encode(value)
         # The order of a set must not decide this, because it differs between nodes.
-        if own == text or (not self._is_canonical and _describes(value, own, text)):
+        if own == text or (not self._is_canonical and _has_same_normal_form(value, own, text)):
             return value
         return UNSET
 
@@ -199,7 +199,10 @@ class LegacyCopier(CurrentCopier):
             return text
         # This also removes the line breaks from a `Raw`, which would end a line of the snapshot.
         state = describe_state(
-            value, decode(text), is_complete=is_complete, may_add=partial(self._may_add, rules)
+            value,
+            decode(text),
+            is_complete=is_complete,
+            may_add=partial(self._may_add_default, rules),
         )
         # The snapshot gets this state, and not the text that was checked. For most types, they
         # differ only in the order of sets, which the decoder ignores.
@@ -212,7 +215,7 @@ class LegacyCopier(CurrentCopier):
         leaves = (each for each in self._form.tree if isinstance(each, Leaf))
         return any(isinstance(each.info, inspect.RawType) for each in leaves)
 
-    def _may_add(self, rules: Rules, struct: type, name: str) -> bool:
+    def _may_add_default(self, rules: Rules, struct: type, name: str) -> bool:
         types = (each.annotation for each in self._omitting if each.cls is struct)
         return rules.keeps_numbers or all(_has_exact_default(each, name) for each in types)
 
@@ -241,7 +244,7 @@ def _find_lost_fields(value: object, text: bytes) -> set[tuple[str, ...]]:
     return set() if again == text else {*_paths(decode(text))} - {*_paths(decode(again))}
 
 
-def _describes(value: Any, own: bytes, text: str | bytes) -> bool:
+def _has_same_normal_form(value: Any, own: bytes, text: str | bytes) -> bool:
     """Return whether a text has the normal form of `own`, the encoder's text for the value."""
     try:
         first, second = (describe_state(value, msgspec.json.decode(each)) for each in (own, text))

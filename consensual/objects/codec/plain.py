@@ -124,7 +124,7 @@ class _Source:
         return _ALL.format(test=' and '.join(tests))
 
     def _test(self, form: Form, value: str) -> str:
-        """Return the expression that tests another one."""
+        """Return the source of a test for `value`, an expression such as "value.name"."""
         match form:
             case Json():
                 return f'_is_json({value})'

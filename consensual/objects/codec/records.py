@@ -71,7 +71,7 @@ class Record(Form):
     """
 
     kinds = frozenset({'object'})
-    ignores_fields = True
+    drops_unknown_fields = True
     is_array = False
     tag: tuple[str, str | int] | None = None
 
@@ -118,8 +118,8 @@ class Record(Form):
         return [field.form for field in self.fields.values()]
 
     @cached_property
-    def is_known(self) -> bool:
-        """See `Form.is_known`. msgspec does not know `Self`."""
+    def is_known_to_msgspec(self) -> bool:
+        """See `Form.is_known_to_msgspec`. msgspec does not know `Self`."""
         declared = [self._annotation_of(field.name) for field in self.fields.values()]
         return all(replace_self(each, self.annotation) is each for each in declared)
 
@@ -235,7 +235,11 @@ class Record(Form):
     def _finish(
         self, record: object, state: dict[str, Any], misfits: dict[Field, Misfit], rules: Rules
     ) -> Any:
-        """Return what is written. Raises a misfit, unless the class converts a copy alike."""
+        """Return the JSON types of a record, after a trial copy if it needs one.
+
+        misfits: the errors of the fields that did not fit. Each is raised, unless the class gives
+            the copy the same value again, as a hook does that makes a tuple of a list.
+        """
         self.put_marks_last(state)
         written = [*state.values()] if self.is_array else state
         if not misfits and not self.container_base:
@@ -272,7 +276,7 @@ class Record(Form):
                 if not (rules.has_marks and part == _NULL and field.takes_null(rules)):
                     raise error.at(self._step_to(field)) from error.__cause__
                 values[field.name] = None
-        if rules.purpose.is_new or not self.hooks or self._do_hooks_count(rules):
+        if rules.purpose.is_new or not self.hooks or self._keeps_hook_changes(rules):
             return self.make(values, rules)
         record, changed = self._make_and_undo([self.fields[key] for key in parts], values, rules)
         for field in changed:
@@ -323,7 +327,7 @@ class Record(Form):
             raise Misfit(f': Object contains unknown field `{key}`')
         if rules.purpose.is_migrating:
             raise Misfit(f' has the field {key!r}, which the new class lacks: convert or delete it')
-        if not self.ignores_fields:
+        if not self.drops_unknown_fields:
             raise Misfit(f': {self.name} does not have all of the stored fields')
         if rules.refuses_unknown_fields:
             raise Misfit(
@@ -331,7 +335,7 @@ class Record(Form):
                 'also if it is not used any more'
             )
 
-    def _do_hooks_count(self, rules: Rules) -> bool:
+    def _keeps_hook_changes(self, rules: Rules) -> bool:
         return rules.hook_changes is HookChanges.COUNT
 
     def _make_and_undo(
@@ -357,8 +361,8 @@ class ObjectRecord(Record):
         return any(isdatadescriptor(it) and not ismemberdescriptor(it) for it in attributes)
 
     @property
-    def is_uncertain(self) -> bool:
-        """See `Form.is_uncertain`. The changes of hooks are undone, and their errors ignored."""
+    def can_alter_stored(self) -> bool:
+        """See `Form.can_alter_stored`. Changes by hooks are undone, and their errors ignored."""
         return self.has_descriptors
 
     def _fill(self, record: object, values: dict[str, Any], rules: Rules) -> None:
@@ -406,11 +410,15 @@ class AttrsRecord(ObjectRecord):
     def __init__(self, annotation: Any, find: FindForm) -> None:
         super().__init__(annotation, find)
         cls = self.cls
-        self._early = [cls.__attrs_pre_init__] if hasattr(cls, '__attrs_pre_init__') else []
-        self._late = [partial(_validate, it) for it in cls.__attrs_attrs__ if it.validator]
+        self._hooks_before_fields = (
+            [cls.__attrs_pre_init__] if hasattr(cls, '__attrs_pre_init__') else []
+        )
+        self._hooks_after_fields = [
+            partial(_validate, it) for it in cls.__attrs_attrs__ if it.validator
+        ]
         if hasattr(cls, '__attrs_post_init__'):
-            self._late.append(cls.__attrs_post_init__)
-        self.hooks = self._early + self._late
+            self._hooks_after_fields.append(cls.__attrs_post_init__)
+        self.hooks = self._hooks_before_fields + self._hooks_after_fields
 
     def _declare_fields(self) -> Iterator[Field]:
         for attribute in self.cls.__attrs_attrs__:
@@ -442,7 +450,7 @@ class AttrsRecord(ObjectRecord):
         )
         return is_internal and field.can_be_missing
 
-    def _do_hooks_count(self, rules: Rules) -> bool:
+    def _keeps_hook_changes(self, rules: Rules) -> bool:
         return rules.hook_changes is not HookChanges.ARE_UNDONE
 
     @cached_property
@@ -453,10 +461,10 @@ class AttrsRecord(ObjectRecord):
         """See `Record.make`."""
         record = allocate(self.cls)
         has_copies = rules.hook_changes is HookChanges.GO_TO_COPIES and not rules.purpose.is_new
-        is_silent = has_copies and self._contains_post_init
-        run_hooks(() if is_silent else self._early, record, rules)
+        skips_hooks = has_copies and self._contains_post_init
+        run_hooks(() if skips_hooks else self._hooks_before_fields, record, rules)
         self._fill(record, values, rules)
-        run_hooks(() if is_silent else self._late, record, rules)
+        run_hooks(() if skips_hooks else self._hooks_after_fields, record, rules)
         return record
 
 
@@ -492,7 +500,7 @@ class StructRecord(ConstructedRecord):
         config = self.cls.__struct_config__
         self.is_array = config.array_like
         self.omits_defaults = config.omit_defaults
-        self.ignores_fields = not config.forbid_unknown_fields
+        self.drops_unknown_fields = not config.forbid_unknown_fields
         self.tag = None if config.tag is None else (config.tag_field, config.tag)
         self.kinds = frozenset({'array' if self.is_array else 'object'})
         if hasattr(self.cls, '__post_init__'):
@@ -511,7 +519,7 @@ class TupleRecord(ConstructedRecord):
 
     kinds = frozenset({'array'})
     stand_ins = (tuple,)
-    ignores_fields = False
+    drops_unknown_fields = False
     is_array = True
 
     def _declare_fields(self) -> Iterator[Field]:

@@ -19,6 +19,7 @@ class HookChanges(Enum):
     """What becomes of the changes that hooks make to stored fields; see `hooks`."""
 
     COUNT = auto()
+    """The changes stay."""
     GO_TO_COPIES = auto()
     """`__post_init__` gets copies, and all fields are put back. The hooks of an attrs class count,
     but they do not run if the class contains one with `__post_init__`."""
@@ -77,7 +78,7 @@ class Purpose:
     is_untyped: a caller wrote the JSON, so a model takes it as Pydantic would.
     is_completing: the text is yet to get its defaults, and the effects of its hooks.
     is_exact: the value must have the types of its copy. Otherwise a scalar must only be equal.
-    is_strict: also in the state, an int does not fit to `float`.
+    is_strict: an int does not fit to `float`, even where `Version.keeps_numbers` allows it.
     is_unmarked: the receiver of the text reads no marks.
     needs_all_fields: the reader must not lose a field that its class lacks.
     is_migrating: a user has edited a stored text for another class; see `objects.migration`.

@@ -161,8 +161,8 @@ class EnumLiteral(Choice):
         self.is_basic = False
 
     @property
-    def is_known(self) -> bool:
-        """See `Form.is_known`."""
+    def is_known_to_msgspec(self) -> bool:
+        """See `Form.is_known_to_msgspec`."""
         return False
 
     def write(self, value: Any, rules: Rules) -> Any:

@@ -62,7 +62,7 @@ class Union(Form):
             each in anys or _is_basic(each) for each in members
         )
         self._json = anys[0] if anys and is_any else None  # it has the values of all members
-        if not anys:  # a type that JSON has never gets a tag
+        if not anys:  # JSON's own types never get a tag
             self.verbatim = frozenset().union(*(each.verbatim for each in members))
 
     @property
@@ -71,8 +71,8 @@ class Union(Form):
         return self.members
 
     @cached_property
-    def is_known(self) -> bool:
-        """See `Form.is_known`."""
+    def is_known_to_msgspec(self) -> bool:
+        """See `Form.is_known_to_msgspec`."""
         structs = [each for each in self.members if _is_struct(each)]
         others = [each for each in self.members if not each.is_none]
         has_tuple = any(isinstance(each, Tuple) and each.parts for each in self.members)
@@ -108,9 +108,9 @@ class Union(Form):
 
     @cached_property
     def _scalars(self) -> list[Form]:
-        """One leaf for all without a tag, so that msgspec chooses among them; then the others."""
+        """The scalar members. The first joins the untagged ones, among which msgspec chooses."""
         leaves = [each for each in self._in_order if isinstance(each, Leaf)]
-        plain = [each for each in leaves if each not in self.tagged and each.is_known]
+        plain = [each for each in leaves if each not in self.tagged and each.is_known_to_msgspec]
         return [*([_join(plain)] if plain else []), *(each for each in leaves if each not in plain)]
 
     @cached_property
@@ -177,11 +177,11 @@ class Union(Form):
                 except Misfit as error:
                     errors.append(error)
         deepest = max(errors, key=lambda error: len(error.steps), default=None)
-        if deepest and (deepest.steps or (len(errors) == 1 and self._explains(members[0]))):
+        if deepest and (deepest.steps or (len(errors) == 1 and self._speaks_for_union(members[0]))):
             raise deepest
         raise Misfit(f' contains {value!r:.200}, which does not fit to {self.name}')
 
-    def _explains(self, member: Form) -> bool:
+    def _speaks_for_union(self, member: Form) -> bool:
         """Return whether the error of this member is true of the whole union."""
         return bool(member.cls) or all(isinstance(each, Leaf) for each in self.members)
 
@@ -233,7 +233,7 @@ class Union(Form):
         for member in self.members:
             if member in self.tagged or kind not in (member.kinds or ()):
                 continue
-            if isinstance(member, Record) and not self._has_own_tag(member, parts):
+            if isinstance(member, Record) and not self._matches_struct_tag(member, parts):
                 continue
             is_left_to_msgspec = member.cls is None and not isinstance(member, Moment | EnumLiteral)
             if not is_left_to_msgspec:
@@ -243,7 +243,7 @@ class Union(Form):
             return self._scalars[0]
         raise Misfit(f': Expected `{self.name}`, got `{kind}`')
 
-    def _has_own_tag(self, member: Record, parts: Any) -> bool:
+    def _matches_struct_tag(self, member: Record, parts: Any) -> bool:
         if member.tag is None:
             return True
         name, tag = member.tag
@@ -256,7 +256,7 @@ class Union(Form):
 def _find_ambiguous(members: Sequence[Form]) -> set[Form]:
     """Return the members that need a tag.
 
-    A type that JSON has never needs one. So an upgrade can add `bytes` or `Path` to a `str`.
+    JSON's own scalars never need one. So an upgrade can add `bytes` or `Path` to a `str`.
     """
     ambiguous = {each for each in members if each.kinds is None}
     for kind in dict.fromkeys(KINDS.values()):
@@ -295,7 +295,7 @@ def _join(leaves: Sequence[Leaf]) -> Leaf:
 
 def _can_join(leaves: Sequence[Leaf]) -> bool:
     with suppress(TypeError):
-        return all(each.is_known for each in leaves) and bool(_join(leaves).decode)
+        return all(each.is_known_to_msgspec for each in leaves) and bool(_join(leaves).decode)
     return False
 
 

@@ -10,10 +10,11 @@ from typing import Any
 from consensual.raft import Processor
 
 LACKS = ' lacks'
-"""Follows the id of a node that announces the active commands that it lacks, and not those it has.
+"""The suffix of a node's id in an announcement of the active commands that the node lacks.
 
-Protocol version 2 stores any announcement, but makes none while a version is active. So the
-announcements of what a node has are out of date from then on, and these need keys of their own.
+Under its plain id, a node announces the commands that it has, but only until a version is active.
+Those lists are out of date from then on, so the two kinds need different keys. Nodes of protocol
+version 2 never use this suffix, but they store an announcement under any key.
 """
 
 

@@ -79,7 +79,11 @@ class Description:
         position = self._add(object(), None)
         self.types[position] = Record(
             tuple(
-                Field(name, self.describe(annotation), _text_of(default, find_form(annotation)))
+                Field(
+                    name,
+                    self.describe(annotation),
+                    _text_of_default(default, find_form(annotation)),
+                )
                 for name, annotation, default in sorted(attributes, key=itemgetter(0))
             )
         )
@@ -119,8 +123,8 @@ class Description:
                 return self._describe_record(member, None)
             case Converted():
                 stored = self._describe(member.stored)
-                # Another conversion, or none, would read the same text as another value. Records
-                # are compared by their fields, as they are whatever their classes are.
+                # Another conversion, or none, would read the same text as another value. A record
+                # needs no such name: schemas compare records by their fields, not their classes.
                 if isinstance(_innermost(member), RecordForm):
                     return stored
                 return 'limited', stored, f'as={member.conversion.name}'
@@ -162,7 +166,7 @@ class Description:
             tag = form.tag
             for name in form.fields if is_array else sorted(form.fields):
                 field = form.fields[name]
-                default = _text_of_field(field, form if tagged is None else None)
+                default = _text_of_field_default(field, form if tagged is None else None)
                 fields.append(Field(name, self._describe(field.form), default))
         if tagged is not None:
             if form is None:
@@ -220,19 +224,21 @@ def _describe_enum(type_: Any) -> Enum:
     return Enum(members, 'open' if is_open else 'enum')
 
 
-def _text_of_field(field: FieldForm, untagged: RecordForm | None) -> str:
+def _text_of_field_default(field: FieldForm, untagged: RecordForm | None) -> str:
     if field.is_required:
         return REQUIRED
     if untagged is not None and untagged.has_native_types:
         # Stored schemas ignore its type arguments here.
-        return _text_of(default_of(field), annotation_of(untagged.declared, field.name), OPTIONAL)
-    return _text_of(default_of(field), field.form, OPTIONAL)
+        return _text_of_default(
+            default_of(field), annotation_of(untagged.declared, field.name), OPTIONAL
+        )
+    return _text_of_default(default_of(field), field.form, OPTIONAL)
 
 
-def _text_of(default: Default | None, annotation: Any, otherwise: str = REQUIRED) -> str:
+def _text_of_default(default: Default | None, annotation: Any, otherwise: str = REQUIRED) -> str:
     """Return a default as JSON text; `ANY` if it may vary, and `otherwise` if there is none.
 
-    annotation: or its form.
+    annotation: the type of the default, as an annotation or as a `Form`.
     """
     if default is None:
         return otherwise

@@ -37,8 +37,8 @@ class DiscardedWrites:
         self._is_replaying: Callable[[], bool] = lambda: True
         self._has_new_commands = False
         # As the replay has left them: new attributes by prefix and name, and values of new fields.
-        self._attributes: dict[tuple[str, str], bytes | None] = {}
-        self._fields = Counter[tuple[str, str, bytes]]()
+        self._replayed_attributes: dict[tuple[str, str], bytes | None] = {}
+        self._replayed_fields = Counter[tuple[str, str, bytes]]()
         self._reported: set[str] = set()
 
     def start(self, is_replaying: Callable[[], bool]) -> None:
@@ -48,11 +48,11 @@ class DiscardedWrites:
     def forget(self) -> None:
         """Begin anew, because the state is reset or replaced."""
         self._has_new_commands = False
-        self._attributes = {}
-        self._fields = Counter()
+        self._replayed_attributes = {}
+        self._replayed_fields = Counter()
 
     def watch(self, run_command: Runner, schema: ActiveSchema, rules: Rules) -> Runner:
-        """Return `run_command` with a look at the state before the first command after a replay."""
+        """Wrap `run_command`, so that the first new command records what the replay has left."""
 
         def run_watched(run: Callable[[Any], Any], arguments: Any) -> Any:
             if not self._has_new_commands and not self._is_replaying():
@@ -66,24 +66,28 @@ class DiscardedWrites:
 
     def _remember(self, schema: ActiveSchema, rules: Rules) -> None:
         def count(attribute: str, field: str, value: object) -> None:
-            self._fields[attribute, field, encode_sorted(value)] += 1
+            self._replayed_fields[attribute, field, encode_sorted(value)] += 1
 
         for prefix, name, downgrade in schema.find_changes(schema.own, count):
             text = self._components[prefix].describe_if_small(name, rules)
             if downgrade is None:
-                self._attributes[prefix, name] = text
+                self._replayed_attributes[prefix, name] = text
             elif text is not None:
                 downgrade(msgspec.json.decode(text))
 
     def check(self, rules: Rules) -> OnDiscard | None:
-        """Warn of the new attributes. Return what one downgrade of the state calls for fields."""
+        """Warn of each inactive attribute that has changed since the replay.
+
+        Only a downgrade finds the inactive fields. So this returns a callback that warns of them,
+        for a single downgrade of the state; None if no command has run since the replay.
+        """
         if not self._has_new_commands:
             return None
-        for (prefix, name), replayed in self._attributes.items():
+        for (prefix, name), replayed in self._replayed_attributes.items():
             text = self._components[prefix].describe_if_small(name, rules)
             if text is None or text != replayed:
                 self._warn(f'the attribute {prefix + name!r}')
-        unmatched = self._fields.copy()
+        unmatched = self._replayed_fields.copy()
 
         def check_field(attribute: str, field: str, value: object) -> None:
             key = attribute, field, encode_sorted(value)

@@ -73,12 +73,12 @@ class ArgumentFields:
 
     def _downgrader(self, fields: frozenset[FieldKey]) -> Downgrader:
         if fields not in self._downgraders:
-            unknown = {each for field in fields for each in self._with_followers(field)}
+            unknown = {each for field in fields for each in self._with_later_fields(field)}
             older = replace(self.schema, types=self.schema.types_without(unknown))
             self._downgraders[fields] = Downgrader(self.schema, older, is_strict=True)
         return self._downgraders[fields]
 
-    def _with_followers(self, field: FieldKey) -> list[FieldKey]:
+    def _with_later_fields(self, field: FieldKey) -> list[FieldKey]:
         """Return the field, and in an array those after it, which were added no earlier."""
         position, name = field
         record = self._record(position)
@@ -120,7 +120,7 @@ class ArgumentFields:
                 for member in self._find_readers(members, value):
                     yield from self._walk(value, member, place)
             case _:
-                if isinstance(type_, int) and self._has_shape(type_, value):
+                if isinstance(type_, int) and self._can_be_record(type_, value):
                     yield place, type_, value
                 for key, inner in self._find_items(value, type_):
                     if isinstance(value[key], dict | list):
@@ -129,7 +129,7 @@ class ArgumentFields:
     def _find_items(self, value: Any, type_: Any) -> Iterable[tuple[str | int, Any]]:
         """Return the key and the type of each item of a record or container."""
         match type_, value:
-            case int(), _ if self._has_shape(type_, value):
+            case int(), _ if self._can_be_record(type_, value):
                 record = self._record(type_)
                 keys = range(len(value)) if record.is_array else value
                 fields = zip(_names_by_key(record), record.fields, strict=True)
@@ -142,14 +142,14 @@ class ArgumentFields:
                 return enumerate(repeat(inner, len(value)))
         return ()
 
-    def _has_shape(self, position: int, value: object) -> bool:
+    def _can_be_record(self, position: int, value: object) -> bool:
         record = self.schema.types[position]
         return isinstance(record, Record) and isinstance(value, list if record.is_array else dict)
 
     def _find_readers(self, members: list[Any], value: Any) -> Iterator[Any]:
         """Yield the members of a union, except for the records whose tag the value lacks."""
         for member in members:
-            is_record = isinstance(member, int) and self._has_shape(member, value)
+            is_record = isinstance(member, int) and self._can_be_record(member, value)
             if not is_record or _has_tag(self._record(member), value):
                 yield member
 
