@@ -9,7 +9,7 @@ from consensual.collections import Queue
 
 
 async def main(url: str, *peers: str) -> None:
-    # A new cluster would compare its replicas a few times; later that happens once a day.
+    # A new cluster would compare its nodes a few times; later that happens once a day.
     async with Cluster(url, peers=peers, state=Queue[str](), data='data', verify_every=inf):
         await operations.serve(None)
 

@@ -195,7 +195,7 @@ async def main(directory: str, url: str, *peers: str) -> None:
             state=State(),
             data=directory,
             timeout=TIMEOUT,
-            verify_every=math.inf,  # a new cluster would compare its replicas, by entries
+            verify_every=math.inf,  # a new cluster would compare its nodes, by entries
         )
     async with cluster, Client(peers, timeout=TIMEOUT) as client:
         await operations.serve(Member(cluster, client, *storages))

@@ -6,7 +6,7 @@ What a bare `Node` offers too is in `raft.calls`.
     handle    `Handle`: the async methods
     blocking  `BlockingHandle`: their twins for threads
     methods   the call of a decorated method
-    proxy     `RemoteObject`: the methods of a class, without a replica
+    proxy     `RemoteObject`: the methods of a class, without a copy of the state
     jobs      `run_exclusively`
     locks     the three kinds of lock, and the choice among them
 """

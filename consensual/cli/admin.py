@@ -296,7 +296,7 @@ async def verify(client: RestClient, options: argparse.Namespace) -> int:
     for sentence in [*verification.sentences, verification.advice]:
         if sentence:
             print(printable(sentence))
-    # A single replica, or none, was not compared with any other.
+    # A single node, or none, was not compared with any other.
     is_compared = len(verification.agreeing) > 1 or not verification.unverified
     return DONE if is_compared and not verification.differing else FAILED
 

@@ -287,7 +287,7 @@ def direct(
     context: in a unit test, what `context()` returns. Default: index 1, term 1, time 0.
 
     The function raises `RuntimeError` for a command if its object belongs to a cluster, and the
-    caller is not a command of that cluster: only one replica would change.
+    caller is not a command of that cluster: only one node would change.
     """
     described = getattr(method, MARK, None)
     instance = getattr(method, '__self__', None)

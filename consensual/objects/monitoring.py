@@ -27,7 +27,7 @@ def metrics(method: F) -> F:
     """Decorate a method `(self, now: float)` that yields `Metric`, `Table` and `Problem` objects.
 
     Prometheus, the dashboard and `Node.measure_parts` get them. Each node calls the method on its
-    own replica every few seconds, so it must be quick, and change nothing. It needs no activation.
+    own state every few seconds, so it must be quick, and change nothing. It needs no activation.
     `now` is the time of the cluster's clock, as in `context().time`.
 
     If the method raises, or yields more than 1,000 objects, the node reports that as a problem.

@@ -101,7 +101,7 @@ else:
     )
 
 __all__ = [
-    # checks that commands do the same on every replica of an object
+    # checks that commands do the same on every copy of an object
     'check_commands',
     'CopiesDiffer',
     # simulated clusters

@@ -41,7 +41,7 @@ class LegacyLocks:
 
 
 class PolledLock(TimedLock):
-    """One caller's request for a lock. While it waits, it polls one replica."""
+    """One caller's request for a lock. While it waits, it polls one node."""
 
     def __init__(self, backend: Backend, name: str, ttl: float, prefix: str) -> None:
         super().__init__(backend, name, ttl)
@@ -101,7 +101,7 @@ class PolledLock(TimedLock):
     async def read(self) -> tuple[float, float] | None:
         """Return when this caller can get the lock, and the present time, by the cluster's clock.
 
-        Reads one node's replica of the lock. None tells the caller to try to acquire the
+        Reads one node's copy of the lock. None tells the caller to try to acquire the
         lock now: it is free, or it could not be read.
         """
         # `queue_name` is this caller's name in the queue, or '' if it does not use the queue.

@@ -103,37 +103,37 @@ class ToyCluster:
     """The nodes and the network between them.
 
     size: number of nodes at the start. heartbeat: interval of heartbeats, in seconds.
-    replicas: all nodes by name, also those that are detached or down.
+    nodes: all nodes by name, also those that are detached or down.
 
     Start the nodes, then call `form`.
     """
 
     def __init__(self, size: int, heartbeat: float) -> None:
         self.network = Network(Random())  # noqa: S311 - it generates no secret
-        self.replicas: dict[str, ToyNode] = {}
+        self.nodes: dict[str, ToyNode] = {}
         self._heartbeat = heartbeat
         for _ in range(size):
             self.add_node()
 
     def add_node(self) -> ToyNode:
         """Add a node without data, which is down and not a member."""
-        toy = ToyNode(f'S{len(self.replicas) + 1}', self.network, self._heartbeat)
-        self.replicas[toy.name] = toy
+        toy = ToyNode(f'S{len(self.nodes) + 1}', self.network, self._heartbeat)
+        self.nodes[toy.name] = toy
         return toy
 
     async def form(self) -> None:
         """Make all nodes members, led by the first one. Raises `ConsensualError`."""
-        first, *others = self.replicas.values()
+        first, *others = self.nodes.values()
         await first.node.operations.solo()
         await first.node.operations.attach_nodes([toy.url for toy in others])
 
     async def close(self) -> None:
         """Kill all nodes, and wait until their tasks have ended."""
-        await asyncio.gather(*(toy.close() for toy in self.replicas.values()))
+        await asyncio.gather(*(toy.close() for toy in self.nodes.values()))
 
     def leader(self) -> ToyNode | None:
         """Return the leader with the highest term. A cut-off leader may have an older term."""
-        running = [(r.status, r) for r in self.replicas.values() if r.status is not None]
+        running = [(toy.status, toy) for toy in self.nodes.values() if toy.status is not None]
         leaders = {status.term: toy for status, toy in running if status.role == 'leader'}
         return leaders[max(leaders)] if leaders else None
 
@@ -148,7 +148,7 @@ class ToyCluster:
 
         None if no member is running.
         """
-        statuses = [toy.status for toy in self.replicas.values()]
+        statuses = [toy.status for toy in self.nodes.values()]
         members = [s for s in statuses if s is not None and s.role != 'detached']
         return max(members, key=lambda s: (s.term, s.role == 'leader', s.last_index), default=None)
 
@@ -156,4 +156,4 @@ class ToyCluster:
         """Return the voters and learners, also those that are down."""
         status = self.latest_status()
         urls = {*status.voters, *status.learners} if status is not None else set()
-        return [toy for toy in self.replicas.values() if toy.url in urls]
+        return [toy for toy in self.nodes.values() if toy.url in urls]

@@ -67,7 +67,7 @@ def picture(demo: Demo) -> Padding:
     table.add_column('', ratio=2)
     latest = demo.cluster.latest_status()
     committed = latest.commit_index if latest is not None else 0
-    for toy in demo.cluster.replicas.values():
+    for toy in demo.cluster.nodes.values():
         table.add_row(*_row(demo, toy, committed))
 
     done = len(demo.acknowledged)

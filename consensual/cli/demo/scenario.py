@@ -65,7 +65,7 @@ class Demo:
         self.print_line: Callable[[str], None] = print_at_once
         self.cluster = ToyCluster(size, HEARTBEAT)
         self.cluster.network.latency = 0.0
-        self.write_targets = list(self.cluster.replicas.values())
+        self.write_targets = list(self.cluster.nodes.values())
         self.acknowledged: set[int] = set()
         self.failed: dict[int, str] = {}
         self.failovers: list[tuple[str, float]] = []
@@ -112,12 +112,12 @@ class Demo:
 
     async def assemble(self) -> None:
         """Create a cluster of all nodes."""
-        replicas = self.cluster.replicas.values()
-        for toy in replicas:
+        nodes = self.cluster.nodes.values()
+        for toy in nodes:
             await toy.start()
         await self.cluster.form()
         leader = await self.cluster.next_leader()
-        self.print_event(f'{len(replicas)} nodes form a cluster, led by {leader.name}')
+        self.print_event(f'{len(nodes)} nodes form a cluster, led by {leader.name}')
 
     async def run_scenario(self) -> None:
         """Cause failures and membership changes while lines are replicated."""
@@ -236,7 +236,7 @@ class Demo:
         print(f'{throughput:,.0f} lines/s at full speed, through {len(members)} nodes')
         for cause, elapsed in self.failovers:
             print(f'{elapsed:8.3f} s  {cause}')
-        for toy in self.cluster.replicas.values():
+        for toy in self.cluster.nodes.values():
             note = '' if toy in members else '  (detached, keeps its lines)'
             commands = toy.journal.commands
             print(f'{toy.name}  {len(commands):6} lines  {digest(commands)}{note}')

@@ -1,6 +1,6 @@
 """Finds state that commands keep in a `cached_property`, which snapshots leave out.
 
-Comparing replicas shows that only if the test also reads the data. So this module compares each
+Comparing copies shows that only if the test also reads the data. So this module compares each
 cached value with what a restored object computes. A true cache is equal to that, unless it is a
 *memo*: a dict whose entries are added when they are first needed, and then read and never changed.
 """
@@ -34,7 +34,7 @@ async def find_cached_state(make: Callable[[], MethodMachine], calls: Sequence[C
     """Describe the first command whose data a restart would lose; None if there is none.
 
     make: returns a new machine with the initial state.
-    calls: they have the same effects on a restored replica. Queries are left out: they may fill
+    calls: they have the same effects on a restored copy. Queries are left out: they may fill
         any cache.
     """
     machine = make()
@@ -64,10 +64,10 @@ def _find_differences(
     cached = find_cached(machine)
     if not cached:
         return []
-    replicas = make(), make()
-    for replica in replicas:
-        replica.restore(machine.snapshot())
-    one, other = map(_objects_of, replicas)
+    copies = make(), make()
+    for copy in copies:
+        copy.restore(machine.snapshot())
+    one, other = map(_objects_of, copies)
     differences = []
     for path, owner, name in cached:
         with suppress(Exception):  # of the user's property or `==`: then nothing is known
@@ -83,7 +83,7 @@ async def _is_memo(
 ) -> bool:
     """Return whether the later commands read the entries of a cached dict, and change none.
 
-    count: how many commands it takes to fill it. One replica then gets useless values instead.
+    count: how many commands it takes to fill it. One copy then gets useless values instead.
     """
     intact = make()
     spoilt = make()

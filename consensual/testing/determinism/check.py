@@ -1,4 +1,4 @@
-"""`check_commands`: finds commands that do not do the same on every replica of an object."""
+"""`check_commands`: finds commands that do not do the same on every copy of an object."""
 
 from asyncio import Runner, get_running_loop, new_event_loop
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence

@@ -47,7 +47,7 @@ class Reasons:
     one, other: the processes on this host, and as if on another one.
     request: has the calls from the first one to the one to repeat.
     before: the state before that call.
-    expected: what the call did on the replica that never stopped.
+    expected: what the call did on the copy that never stopped.
     """
 
     def __init__(
@@ -84,14 +84,14 @@ class Reasons:
     def is_lost_in_copy(self) -> bool:
         """Return whether the call needs data that a snapshot does not contain.
 
-        Then two restored replicas on this host agree with each other, but not with `expected`, and
+        Then two restored copies on this host agree with each other, but not with `expected`, and
         the call uses no outside input, such as a clock.
         """
-        replicas = self._repeat(self._one), self._repeat(self._one)
+        copies = self._repeat(self._one), self._repeat(self._one)
         return (
-            not any(map(self._is_expected, replicas))
-            and replicas[0].steps[0].effect == replicas[1].steps[0].effect
-            and not replicas[0].steps[0].inputs
+            not any(map(self._is_expected, copies))
+            and copies[0].steps[0].effect == copies[1].steps[0].effect
+            and not copies[0].steps[0].inputs
         )
 
     def _find_change(self, copy: Report, another: Report, inputs: str) -> str:
@@ -134,7 +134,7 @@ _other = Host(2, 'another host')
 
 
 def find_difference(request: Request) -> str | None:
-    """Return the first difference between the replicas of an object, and its reason; None if equal.
+    """Return the first difference between the copies of an object, and its reason; None if equal.
 
     Raises `ValueError` if another process cannot apply the calls, for example because it cannot
     import the class.
@@ -162,7 +162,7 @@ def _find_problem(call: Call, reasons: Reasons, before: Any, first: Step, second
     """Return what is wrong with a call, as the rest of a sentence; '' if nothing is.
 
     before: the state before the call.
-    first, second: what the call did on the replica that never stops, and on the restarted replica.
+    first, second: what the call did on the copy that never stops, and on the restarted copy.
     """
     if first.problem:
         return f'gives the object a state that a copy would not have: {first.problem}'

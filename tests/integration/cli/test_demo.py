@@ -59,13 +59,13 @@ def test_replicas_are_equal_after_partitions_and_membership_changes(tmp_path: Pa
 @pytest.mark.asyncio
 @pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
 async def test_demo_fails_if_a_replica_lacks_a_line(capsys: Output) -> None:
-    """The digests differ then. Before, all replicas are equal."""
+    """The digests differ then. Before, all nodes are equal."""
     run = Demo(['one', 'two'], size=3)
     await run.assemble()
     await run.write(2)
     await run.settle()
     assert run.report(throughput=1.0) == 0
-    run.cluster.replicas['S3'].journal.commands.pop()
+    run.cluster.nodes['S3'].journal.commands.pop()
     assert run.report(throughput=1.0) == 1
     assert 'FAILED' in capsys.readouterr().out
     await run.cluster.close()

@@ -52,9 +52,9 @@ def events_of(controls: Controls) -> str:
 async def test_killed_leader_is_replaced_and_catches_up_after_its_restart() -> None:
     """It applies the commands in its log again, and receives the others from the new leader."""
     async with started_demo() as controls:
-        cluster, killed = controls.cluster, controls.cluster.replicas['S1']
+        cluster, killed = controls.cluster, controls.cluster.nodes['S1']
         await order(controls, 'enqueue', text='before')
-        await until(lambda: all(commands(controls, it) == ['before'] for it in cluster.replicas))
+        await until(lambda: all(commands(controls, it) == ['before'] for it in cluster.nodes))
         await order(controls, 'kill', node='S1')
         assert killed.status is None
         assert killed in cluster.members()

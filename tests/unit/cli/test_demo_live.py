@@ -38,7 +38,7 @@ async def test_live_view_shows_the_lag_of_an_isolated_node() -> None:
     demo = Demo(['one', 'two'], size=3)
     await demo.assemble()
     await demo.settle()
-    follower = demo.cluster.replicas['S3']
+    follower = demo.cluster.nodes['S3']
     demo.cluster.network.isolated.add(follower.name)
     demo.write_targets.remove(follower)
     await demo.write(2)
@@ -53,7 +53,7 @@ async def test_live_view_shows_the_lag_of_an_isolated_node() -> None:
 async def test_live_view_shows_a_killed_node_as_down() -> None:
     demo = Demo(['one'], size=3)
     await demo.assemble()
-    demo.cluster.replicas['S2'].kill()
+    demo.cluster.nodes['S2'].kill()
     assert ['S2', 'down'] in [line.split() for line in lines_of(demo)]
     await demo.cluster.close()
 

@@ -131,7 +131,7 @@ class Controls:
         """Start the first nodes and make them members. Raises `ConsensualError`."""
         network = self.cluster.network
         network.latency, latency = 0.0, network.latency  # so that the page is ready soon
-        for toy in self.cluster.replicas.values():
+        for toy in self.cluster.nodes.values():
             await self._start_node(toy)
         await self.cluster.form()
         network.latency = latency
@@ -215,7 +215,7 @@ class Controls:
             toy = self._find_node(name)
             if toy.node.status.role != 'detached':
                 raise OrderRejected(f'{name} is still a member: detach it first')
-        elif len(self.cluster.replicas) >= NODE_LIMIT:
+        elif len(self.cluster.nodes) >= NODE_LIMIT:
             raise OrderRejected(f'there are {NODE_LIMIT} nodes already, which is the limit')
         else:
             toy = self.cluster.add_node()
@@ -234,10 +234,10 @@ class Controls:
         )
 
     def _find_node(self, name: str) -> ToyNode:
-        replicas = self.cluster.replicas
-        if name not in replicas:
-            raise OrderRejected(f'unknown node {name!r}; nodes: {", ".join(replicas)}')
-        return replicas[name]
+        nodes = self.cluster.nodes
+        if name not in nodes:
+            raise OrderRejected(f'unknown node {name!r}; nodes: {", ".join(nodes)}')
+        return nodes[name]
 
     def _leader(self) -> ToyNode:
         leader = self.cluster.leader()

@@ -37,11 +37,11 @@ def picture(controls: Controls) -> dict[str, Any]:
         'calls': controls.call_count,
         'latency': cluster.network.latency,
         'loss': cluster.network.loss,
-        'has_room': len(cluster.replicas) < NODE_LIMIT,  # whether a new node can be created
+        'has_room': len(cluster.nodes) < NODE_LIMIT,  # whether a new node can be created
         'stable': latest is None or latest.stable,
         'nodes': [
             _node_picture(toy, latest) | {'is_cut_off': name in cluster.network.isolated}
-            for name, toy in cluster.replicas.items()
+            for name, toy in cluster.nodes.items()
         ],
     }
 
