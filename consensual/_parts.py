@@ -7,6 +7,7 @@ has such methods, or has parts itself. Nodes and clients both need this, so it i
 """
 
 from collections.abc import Mapping
+from functools import lru_cache
 from inspect import get_annotations, isfunction
 from types import UnionType
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -130,19 +131,26 @@ def arguments_for(owner: type, type_: Any) -> TypeArguments:
     return {}
 
 
-def _key_variables(cls: Any) -> set[Any]:
+def _key_variables(cls: Any) -> frozenset[Any]:
     """Return the type variables of a class that its attributes use as keys of dicts.
 
     Without an argument they stand for str, and not for any JSON value: other keys cannot be stored.
     """
     if not getattr(cls, '__parameters__', ()) or is_model(cls):
-        return set()
+        return frozenset()
     try:
-        hints = get_type_hints(cls).values()
+        return _read_key_variables(cls)
     except Exception:  # noqa: BLE001 - `annotations_of` reports it
-        return set()
+        return frozenset()
+
+
+# Each start of a node asks this for each method. No failure is cached, so a name in an annotation
+# may still be defined later.
+@lru_cache(maxsize=256)
+def _read_key_variables(cls: Any) -> frozenset[Any]:
+    hints = get_type_hints(cls).values()
     keys = {get_args(hint)[0] for hint in hints if get_origin(hint) is dict and get_args(hint)}
-    return {each for each in keys & {*cls.__parameters__} if each.__bound__ is None}
+    return frozenset(each for each in keys & {*cls.__parameters__} if each.__bound__ is None)
 
 
 def is_generic(annotation: Any) -> bool:
