@@ -126,20 +126,20 @@ SendRound = Callable[[Round, float], Coroutine[Any, Any, None]]
 class _Bulk(Generic[R]):
     """What a bulk call has read, sent and learned. The subclasses do the waiting."""
 
-    _is_started = True  # until `__init__` has succeeded
+    _is_started = True  # so `__del__` does not warn if `__init__` has raised
 
     def __init__(self, send: SendRound, timeout: float) -> None:
         self._send = send
         self._timeout = timeout
-        self._length = 1
+        self._round_length = 1
         self._fastest = inf  # the seconds of the fastest round
         self._ready: deque[CommandOutcome[R]] = deque()
         self._applied = 0
         self._unknown: list[Any] = []  # the items of the round in flight, or of a failed one
         self._unsent: list[Any] = []  # the items of the next round, or all that a failure left
         self._start_round()
-        self._is_over = False  # nothing more is read
-        self._error: BaseException | None = None  # why, unless the input has ended
+        self._is_reading_over = False
+        self._error: BaseException | None = None  # why it is over, unless the input has ended
         self._is_failed = False  # nothing more is sent
         self._is_busy = False
         self._is_started = False
@@ -191,7 +191,7 @@ class _Bulk(Generic[R]):
                 'parameters), or for a method, prepare(state.add)(1)'
             )
         if not action.isascii():
-            action.encode()  # raises if no message can have it
+            action.encode()  # raises for a lone surrogate, which no message can contain
         # Encode it now: the iterable may change the same object for its next command.
         try:
             text = codec.encode(action, parameters, LARGEST_COMMAND)
@@ -201,7 +201,7 @@ class _Bulk(Generic[R]):
         self._texts.append(text)
         self._size += len(action) + len(text)
         self._is_complete &= type(parameters) is codec.CheckedText
-        return len(self._texts) < self._length and self._size < MAX_SIZE
+        return len(self._texts) < self._round_length and self._size < MAX_SIZE
 
     def _read(self, commands: Iterator[Any], clock: Callable[[], float]) -> None:
         """Fill the next round. After an error, the commands before it are still sent."""
@@ -212,7 +212,7 @@ class _Bulk(Generic[R]):
                     return
         except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
             self._error = error
-        self._is_over = True
+        self._is_reading_over = True
 
     def _take_round(self) -> Round:
         count = len(self._texts)
@@ -222,7 +222,10 @@ class _Bulk(Generic[R]):
         return round_
 
     def _end_round(self, round_: Round, error: BaseException | None, seconds: float) -> None:
-        """Take the outcomes of a round. error: that of its other commands."""
+        """Take the outcomes of a round, and choose the length of the next one.
+
+        error: that of the commands without an outcome.
+        """
         outcomes = round_.outcomes[:]  # after an interruption, another thread may still add some
         for index, (command, outcome) in enumerate(
             zip(self._unknown, outcomes, strict=False), self._applied
@@ -249,16 +252,16 @@ class _Bulk(Generic[R]):
             on_slow_link = min(LATENCY_FACTOR * self._fastest, SLOW_SHARE * self._timeout)
             target = max(TIMEOUT_SHARE * self._timeout, on_slow_link)
             factor = min(GROWTH, target / seconds) if seconds else GROWTH
-            self._length = min(MAX_LENGTH, ceil(len(outcomes) * factor))
+            self._round_length = min(MAX_LENGTH, ceil(len(outcomes) * factor))
 
     def _fail(self, error: BaseException) -> None:
         self._error = error
-        self._is_over = True
+        self._is_reading_over = True
         self._is_failed = True
 
     @property
     def _has_work(self) -> bool:
-        return not self._is_failed and (bool(self._texts) or not self._is_over)
+        return not self._is_failed and (bool(self._texts) or not self._is_reading_over)
 
     def _raise_if_failed(self) -> None:
         if (error := self._error) is None:
@@ -311,14 +314,15 @@ class BulkCall(_Bulk[R]):
     async def _send_and_read(self) -> None:
         """Send the next round, if there is one, and read the one after it meanwhile."""
         loop = get_running_loop()
-        enough: Future[None] = loop.create_future()  # the reading has ended, or must end
-        sending = loop.create_task(self._send_rounds(enough))
+        # Cancelled by whichever comes first: the reading ends, or the sender stops waiting for it.
+        reading_end: Future[None] = loop.create_future()
+        sending = loop.create_task(self._send_rounds(reading_end))
         try:
             for _ in range(2):  # one iteration for the task, and one in which the round is sent
                 await sleep(0)
-            if not self._is_over:
-                await self._read_next(enough)
-            enough.cancel()
+            if not self._is_reading_over:
+                await self._read_next(reading_end)
+            reading_end.cancel()
             await sending
         except BaseException as interruption:
             sending.cancel()
@@ -326,12 +330,12 @@ class BulkCall(_Bulk[R]):
                 self._end_round(self._in_flight, interruption, 0.0)
             raise
 
-    async def _send_rounds(self, enough: 'Future[None]') -> None:
+    async def _send_rounds(self, reading_end: 'Future[None]') -> None:
         """Send the next round. If the iterable is idle after that, also send what it has given."""
         await self._run_round()
-        if not enough.done():
-            await wait([enough], timeout=READ_TIME)
-            if enough.cancel():
+        if not reading_end.done():
+            await wait([reading_end], timeout=READ_TIME)
+            if reading_end.cancel():
                 await self._run_round()
 
     async def _run_round(self) -> None:
@@ -349,20 +353,22 @@ class BulkCall(_Bulk[R]):
             self._in_flight = None
             self._end_round(round_, failure, clock() - start)
 
-    async def _read_next(self, enough: 'Future[None]') -> None:
+    async def _read_next(self, reading_end: 'Future[None]') -> None:
         """Like `_read`, for either kind of iterator."""
         clock = get_running_loop().time
         if not isinstance(self._commands, AsyncIterator):
             return self._read(self._commands, clock)
         end = clock() + READ_TIME
         try:
-            while self._add(await anext(self._commands)) and clock() <= end and not enough.done():
+            while (
+                self._add(await anext(self._commands)) and clock() <= end and not reading_end.done()
+            ):
                 pass
         except StopAsyncIteration:
-            self._is_over = True
+            self._is_reading_over = True
         except Exception as error:  # noqa: BLE001 - the cause of `BulkFailed`
             self._error = self._error or error
-            self._is_over = True
+            self._is_reading_over = True
         return None
 
 

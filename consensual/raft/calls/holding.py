@@ -112,11 +112,13 @@ class Holding:
 
     subject: what is held, for the log.
     find_deadline: returns until when it is held, in the time of the event loop.
-    make_error: returns the error that the block raises after a loss. Any thread may call these two.
+    make_error: returns the error that the block raises after a loss. Any thread may call it, and
+        `find_deadline`.
     sleepers: wake the threads that wait in `check_held`. Unlike an `Event`, a `SimpleQueue` cannot
         stay locked after Ctrl-C.
     is_released: the block has ended without a loss.
-    is_left: the task has held this for a `with` statement of a thread, which has left its body.
+    is_left: the task holds this on behalf of a thread (see `adopt`), and that thread has left its
+        `with` block.
     is_noticed: `check_held` has raised the loss.
     """
 

@@ -9,10 +9,11 @@ outcome, or an attempt to end one has failed. The latter is repeated after each 
 may still have such a lease, its name is *retired*: new leases get another group, and the old one
 expires after its last block.
 
-A *spare* lease holds nothing, and saves the next block the round trip that opens one. A block in a
-loop leaves one: its own if it has given everything back (`reuse`), or else one that
-is opened in the entry that ends its own. A group keeps spare leases only for a moment after it was
-renewed. So a block starts with nearly its whole `ttl`, as with a new lease.
+A *spare* lease holds nothing, and saves the next block the round trip that opens one. A *streak*
+is a series of blocks that follow each other at once and without an error, as in a worker's `while`.
+A block in a streak leaves a spare lease: its own if it has given everything back (`reuse`), or else
+one that is opened in the entry that ends its own. A group keeps spare leases only for a moment
+after it was renewed. So a block starts with nearly its whole `ttl`, as with a new lease.
 """
 
 import logging
@@ -52,6 +53,9 @@ SLOW_ATTEMPTS = 2
 
 SPARE_TIME = 1.0
 """Seconds after its renewal for which a group keeps spare leases; at most a tenth of its `ttl`."""
+
+LONG_STREAK = 2
+"""After a streak of so many blocks, each further block opens a spare lease for the next one."""
 
 Result = TypeVar('Result')
 
@@ -160,15 +164,14 @@ class LeaseHolder:
         self.can_retry = can_retry
         self._names: dict[float, str] = {}  # of the groups that new leases join, by `ttl`
         self._groups: dict[tuple[str, int], _Group] = {}  # those with users, unless they are lost
-        self._opening = 0  # the number of attempts to open a lease that are on their way
+        self._opening_count = 0  # the number of attempts to open a lease that are on their way
         self._loop: AbstractEventLoop | None = None  # that of the groups
         self._timer: Timer | None = None  # for the next renewal or deadline; None without groups
         self._renewals: dict[Task[None], None] = {}  # in order, so that simulations repeat
         self._is_reusable: dict[int, bool] = {}  # for the lease of each block; see `reuse`
-        self._reports: dict[int, Task[None]] = {}  # by lease; see `end_after`
-        # Blocks that have ended without an error, and that no other has followed yet: when they
-        # ended, and the length of their loops so far.
-        self._left: list[tuple[float, int]] = []
+        self._before_release: dict[int, Task[None]] = {}  # by lease; see `end_after`
+        # The streaks that a new block can continue: when their last block ended, and their length.
+        self._streaks: list[tuple[float, int]] = []
         self._opening_time = 0.0  # the seconds that the latest lease took to open
         self._tasks: set[Task[Any]] = set()  # each ends with its command, at the latest by a stop
 
@@ -188,8 +191,8 @@ class LeaseHolder:
     def end_after(self, lease: int, report: Coroutine[Any, Any, None]) -> Task[None]:
         """Start work that the release of a lease must not overtake; see `end_lease_after`."""
         self._is_reusable.pop(lease, None)
-        task = self._reports[lease] = self.start(report)
-        task.add_done_callback(lambda _: self._reports.pop(lease, None))
+        task = self._before_release[lease] = self.start(report)
+        task.add_done_callback(lambda _: self._before_release.pop(lease, None))
         return task
 
     async def end_spares(self) -> None:
@@ -224,7 +227,7 @@ class LeaseHolder:
         on_loss: returns the error to raise if the lease was not renewed in time.
         """
         clock = get_running_loop().time
-        earlier = self._follow(clock() - _spare_time(ttl))
+        streak = self._continue_streak(clock() - _spare_time(ttl))
         has_succeeded = False
         lease, group = self._take_spare(ttl) or await self._open(ttl)
         holding = Holding(
@@ -239,22 +242,26 @@ class LeaseHolder:
         finally:
             del group.blocks[lease]
             is_reusable = self._is_reusable.pop(lease, False)
-            if has_succeeded and earlier and is_reusable and clock() < group.fresh_until:
-                self._keep(lease, group)
+            if has_succeeded and streak and is_reusable and clock() < group.fresh_until:
+                self._keep_spare(lease, group)
             else:
                 # An unused spare costs two commands. In a slow cluster, it would arrive too old.
-                if has_succeeded and earlier >= 2 and self._opening_time < _spare_time(ttl) / 2:
+                if (
+                    has_succeeded
+                    and streak >= LONG_STREAK
+                    and self._opening_time < _spare_time(ttl) / 2
+                ):
                     self.start(self._open_spare(ttl))  # first, to be there when the release returns
                 await wait_for_release(self._release(lease, group), group.deadline)
-        self._left.append((clock(), earlier + 1))
+        self._streaks.append((clock(), streak + 1))
 
     # Spare leases.
 
-    def _follow(self, since: float) -> int:
-        """Continue the loop of a block that has ended since then; return its length, or 0."""
-        if self._left and self._left[-1][0] > since:
-            return self._left.pop()[1]
-        self._left.clear()
+    def _continue_streak(self, since: float) -> int:
+        """Take a streak whose last block has ended since then; return its length, or 0."""
+        if self._streaks and self._streaks[-1][0] > since:
+            return self._streaks.pop()[1]
+        self._streaks.clear()
         return 0
 
     def _take_spare(self, ttl: float) -> tuple[int, _Group] | None:
@@ -264,23 +271,23 @@ class LeaseHolder:
         for group in self._groups.values():
             if group.spare and group.name == name and now < group.fresh_until:
                 lease = group.spare.pop()
-                # One early renewal is cheaper than replacing the leases of all loops.
+                # One early renewal is cheaper than replacing the leases of all streaks.
                 is_ageing = group.fresh_until - now < _spare_time(ttl) / 2
                 if is_ageing and group.users > 1 and not self._renewals:
                     group.next_renewal = min(group.next_renewal, now)
-                    self._plan()
+                    self._set_timer()
                 return lease, group
         return None
 
     async def _open_spare(self, ttl: float) -> None:
         with suppress(ConsensualError):
             if (opened := await self._try_to_open(ttl)) is not None:
-                self._keep(*opened)
+                self._keep_spare(*opened)
 
-    def _keep(self, lease: int, group: _Group) -> None:
+    def _keep_spare(self, lease: int, group: _Group) -> None:
         group.spare.append(lease)  # in a lost group, it expires
         if len(group.spare) == 1:
-            self._plan()
+            self._set_timer()
 
     def _end_spares(self, group: _Group) -> list[Task[None]]:
         spare, group.spare = group.spare, []
@@ -327,7 +334,7 @@ class LeaseHolder:
         if (name := self._names.get(ttl)) is None:
             name = self._names[ttl] = self.make_name()
         sent_at = get_running_loop().time()
-        self._opening += 1
+        self._opening_count += 1
         try:
             request = {'group': name, 'ttl': ttl}
             opened = await self._execute(OPEN_LEASE, request, timeout=COMMAND_TIMEOUT)
@@ -341,7 +348,7 @@ class LeaseHolder:
                 'no lease was opened, because the node runs an earlier release: upgrade all members'
             ) from error
         finally:
-            self._opening -= 1
+            self._opening_count -= 1
         self._opening_time = get_running_loop().time() - sent_at
         if opened is None:
             return None
@@ -355,7 +362,7 @@ class LeaseHolder:
                 self._groups[name, group_id] = group
         group.users += 1
         group.extend(sent_at)
-        self._plan()
+        self._set_timer()
         return lease, group
 
     async def _undo(self, attempt: 'Task[tuple[int, _Group] | None]') -> None:
@@ -381,8 +388,8 @@ class LeaseHolder:
 
     # Renewing.
 
-    def _plan(self) -> None:
-        """Set the timer. Without groups, end all that was done for them."""
+    def _set_timer(self) -> None:
+        """Set the timer for the earliest group. Without groups, cancel it and all renewals."""
         if self._groups:
             self._timer = self._timer or Timer(get_running_loop(), self._handle_timer)
             self._timer.set(min(group.next_time for group in self._groups.values()))
@@ -392,7 +399,7 @@ class LeaseHolder:
             self._timer = None
         for renewal in self._renewals:
             renewal.cancel()
-        if not self._opening:
+        if not self._opening_count:
             self._names.clear()
 
     def _handle_timer(self) -> None:
@@ -410,7 +417,7 @@ class LeaseHolder:
             renewal = self.start(self._renew(groups))
             self._renewals[renewal] = None
             renewal.add_done_callback(self._renewals.pop)
-        self._plan()
+        self._set_timer()
 
     async def _renew(self, groups: list[_Group]) -> None:
         clock = get_running_loop().time
@@ -422,11 +429,11 @@ class LeaseHolder:
         except ConsensualError:  # the groups may still be renewed before their deadlines
             for group in groups:
                 group.next_renewal = min(group.next_renewal, clock() + RETRY_DELAY)
-            return self._plan()
+            return self._set_timer()
         for group, group_id in zip(groups, ids, strict=True):
             if group.is_lost or not group.users:
                 continue
-            if group_id != group.id:
+            if group_id != group.id:  # the group has expired in the cluster
                 self._lose(group)
                 continue
             group.extend(sent_at)
@@ -434,7 +441,7 @@ class LeaseHolder:
             group.users += len(unreleased)
             for lease in sorted(unreleased):
                 self._release(lease, group)
-        return self._plan()
+        return self._set_timer()
 
     def _lose(self, group: _Group) -> None:
         """Cancel the bodies of a group's blocks, and renew it no more."""
@@ -453,8 +460,8 @@ class LeaseHolder:
         """
 
         async def send() -> None:
-            if lease in self._reports:
-                await wait([self._reports[lease]])
+            if lease in self._before_release:
+                await wait([self._before_release[lease]])
             request = {'group': group.name, 'lease': lease}
             await self._execute(END_LEASE, request, timeout=COMMAND_TIMEOUT)
 
@@ -468,7 +475,7 @@ class LeaseHolder:
                     self._lose(group)
                 else:
                     del self._groups[group.name, group.id]
-                self._plan()
+                self._set_timer()
 
         task = self.start(send())
         task.add_done_callback(end)

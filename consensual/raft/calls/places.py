@@ -53,7 +53,7 @@ class Siblings:
     """
 
     def __init__(self) -> None:
-        self._first: object = None  # the attempt with the place of the condition
+        self._condition_holder: object = None  # the attempt with the place of that kind
         self._placed: set[object] = set()  # those that have a place, or may ask for one
         self._queued: OrderedDict[object, Future[None]] = OrderedDict()
 
@@ -65,13 +65,13 @@ class Siblings:
         if self._queued and attempt not in self._placed:
             await self._queue(attempt)
         self._placed.add(attempt)
-        if self._first is None:
-            self._first = attempt
-        return 'condition' if self._first is attempt else 'extra'
+        if self._condition_holder is None:
+            self._condition_holder = attempt
+        return 'condition' if self._condition_holder is attempt else 'extra'
 
     async def wait_after_refusal(self, attempt: object) -> None:
         """Wait until it is worth asking for a place again."""
-        if self._first is not None:  # otherwise it has ended meanwhile, and its place is free
+        if self._condition_holder is not None:  # otherwise that place has become free meanwhile
             self._placed.remove(attempt)
             await self._queue(attempt)
 
@@ -85,8 +85,8 @@ class Siblings:
         if attempt not in self._placed:
             return
         self._placed.remove(attempt)
-        if self._first is attempt:
-            self._first = None
+        if self._condition_holder is attempt:
+            self._condition_holder = None
         if self._queued:
             successor, turn = self._queued.popitem(last=False)
             self._placed.add(successor)  # if it was cancelled, it passes the place on as it leaves

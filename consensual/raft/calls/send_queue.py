@@ -22,7 +22,7 @@ MARGIN, MARGIN_SHARE = 1.0, 0.2
 Otherwise each call would be sent just before its deadline."""
 
 BURST_MARGIN = 0.2
-"""The share of that margin in which not even the rest of a burst is sent."""
+"""The calls of a burst are sent for longer: until only this share of that margin is left."""
 
 
 class WaitingCall(Protocol):
@@ -52,7 +52,7 @@ class SendQueue(Generic[Call]):
         self._calls: OrderedDict[Call, None] = OrderedDict()
         self._urgent: OrderedDict[Call, None] = OrderedDict()  # they are in `_calls`, too
         self._late: dict[Call, None] = {}  # passed over, until less time is needed
-        self._most_time = -inf  # none of `_late` has more seconds left
+        self._most_time_left = -inf  # none of `_late` has more seconds left
         self._is_congested = False  # the last `take` had no room for all calls
         self._is_shedding = False  # in this congestion, a call has run out of time
         self._rest_of_burst = 0  # so many of the next calls were found to belong to a burst
@@ -99,10 +99,10 @@ class SendQueue(Generic[Call]):
         needed_time: returns the seconds in which the next call can be expected to complete.
         """
         calls = self._calls
-        if self._late and needed_time() < self._most_time:
+        if self._late and needed_time() < self._most_time_left:
             self.put_back(call for call in self._late if not self._is_in_margin(call, BURST_MARGIN))
             self._late = {}
-            self._most_time = -inf
+            self._most_time_left = -inf
         while calls and has_room():
             call, _ = calls.popitem(last=False)
             if call.is_urgent:
@@ -128,6 +128,7 @@ class SendQueue(Generic[Call]):
     def _must_shed(self, call: Call) -> bool:
         """Return whether shedding begins with this call, which was held up until its margin."""
         if not self._rest_of_burst:
+            # Most calls are old if the middle one is. Then all that wait now count as a burst.
             middle = next(islice(self._calls, len(self._calls) // 2, None), call)
             if not self._is_old(middle):
                 return True
@@ -146,6 +147,6 @@ class SendQueue(Generic[Call]):
             return False
         if remaining < needed:
             self._late[call] = None
-            self._most_time = max(self._most_time, remaining)
+            self._most_time_left = max(self._most_time_left, remaining)
             return False
         return True

@@ -98,7 +98,7 @@ def describe_other_cluster(state: State) -> str:
 def detach(state: State, *, is_replaced: bool) -> None:
     """Detach this node. A former voter or replica keeps its data; a learner erases it.
 
-    A learner's data is a replica that was never needed for a commit, and an empty node can be
+    A learner's data is a copy that was never needed for a commit, and an empty node can be
     attached again. A voter also erases its data if its cluster was not bootstrapped yet (see
     `bootstrap`): it contains no commands, and would keep the other nodes from bootstrapping a new
     one.
@@ -139,7 +139,7 @@ def suspend_membership(state: State, reason: str) -> None:
     in term 5 and forgot that. If b then voted for c in term 5, the term could have two leaders.
     The new incarnation is not a voter, so this cannot happen.
 
-    The node keeps its data until a leader with a majority is about to add it. If all other replicas
+    The node keeps its data until a leader with a majority is about to add it. If all other copies
     are lost, an operator can start a new cluster from this data; see `solo.go_solo`.
 
     reason: what happened to the data, as the end of a sentence that starts with the node's id.

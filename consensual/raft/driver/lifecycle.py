@@ -276,7 +276,10 @@ class Lifecycle:
             await self._shut_down(run)
 
     async def _agree_and_hand_over(self, run: Run) -> None:
-        """Do both within two election timeouts. A leader agrees only in the first one."""
+        """Agree on a snapshot, then transfer leadership, within two election timeouts.
+
+        A leader keeps the second timeout for the transfer.
+        """
         runtime = run.runtime
         election_timeout = runtime.settings.election_timeout
         deadline = runtime.loop.time() + 2 * election_timeout

@@ -191,7 +191,7 @@ class MetricsReporter(Component):
     def _record_committed(self, effects: Effects, now: float) -> None:
         commands = 0
         for entry in effects.committed:
-            # Session 0 has the markers that the nodes add by themselves; see `verification`.
+            # Session 0 has the markers that the nodes add by themselves; see `checks`.
             if type(entry.payload) is Command and entry.payload.session:
                 commands += payload_count(entry.payload)
         last = effects.first_committed_index + len(effects.committed) - 1

@@ -125,7 +125,7 @@ class Operations:
         """Leave the cluster, or erase the data of a node that has left. See `Node.detach`."""
         state = (await self._running('detach')).runtime.state
         # A node whose data is out of date waits until its cluster adds it again. Meanwhile it is
-        # detached, but may have the last replica of the data, which must not be erased by accident.
+        # detached, but may have the last copy of the data, which must not be erased by accident.
         # For such a node, `leave` raises an error with instructions.
         if state.is_attached or state.awaits_readmission:
             await self.leave()

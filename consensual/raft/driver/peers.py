@@ -135,7 +135,7 @@ class PeerClient:
     """Sends requests to the peers whose URLs it knows, and keeps the calls in progress.
 
     own_url: the URL of this node; see `url_of`.
-    settings: has the election timeout, after which a call fails; `_lateness_of` can extend it.
+    settings: has the election timeout, after which a call fails; `_extra_time_for` can extend it.
     failures: why the last call to each peer failed. Kept until the peer replies.
     """
 
@@ -157,7 +157,7 @@ class PeerClient:
         self._tasks: defaultdict[NodeId, set[Task[None]]] = defaultdict(set)
         self._post = sender.post if isinstance(sender, DirectSender) else None
         self._is_stopped = False
-        self._open: dict[_Call, Callable[[], object]] = {}  # each with what cancels it
+        self._open_calls: dict[_Call, Callable[[], object]] = {}  # each with what cancels it
         self._timer = Timer(loop, self._expire_due)  # never later than the earliest deadline
         # The entries that were encoded in this iteration of the loop, by cluster, term and range.
         # A leader never changes its entries during its term, so that identifies them.
@@ -201,7 +201,7 @@ class PeerClient:
             tasks.add(task)
             task.add_done_callback(tasks.discard)
             cancel = task.cancel
-        self._open[call] = cancel
+        self._open_calls[call] = cancel
         if self._timer.time is None or call.deadline < self._timer.time:
             self._timer.set(call.deadline)
 
@@ -219,7 +219,7 @@ class PeerClient:
     async def stop(self) -> None:
         """Cancel the calls in progress, without calling their callbacks."""
         self._is_stopped = True
-        if not self._open:
+        if not self._open_calls:
             self._timer.set(None)
         tasks = [task for tasks in self._tasks.values() for task in tasks]
         for task in tasks:
@@ -234,18 +234,18 @@ class PeerClient:
     def _expire_due(self) -> None:
         now = self._loop.time()
         try:
-            for call in [*self._open]:
-                if call.deadline <= now and call in self._open:
-                    self._expire(call, self._open.pop(call))
+            for call in [*self._open_calls]:
+                if call.deadline <= now and call in self._open_calls:
+                    self._expire(call, self._open_calls.pop(call))
         finally:  # a sender's function may raise
-            self._timer.set(min((call.deadline for call in self._open), default=None))
+            self._timer.set(min((call.deadline for call in self._open_calls), default=None))
 
     def _expire(self, call: '_Call', cancel: Callable[[], object]) -> None:
         """Extend a call's timeout once, or fail the call without waiting for its cancellation."""
-        if not call.is_late and (seconds := self._lateness_of(call.request)):
+        if not call.is_late and (seconds := self._extra_time_for(call.request)):
             call.is_late = True
             call.deadline = self._loop.time() + seconds
-            self._open[call] = cancel
+            self._open_calls[call] = cancel
             return
         if isinstance(call.request, (Discover, RequestPreVote)):  # small, and replied to at once
             self._late_replies.watch(call.request.route.receiver, call, cancel)
@@ -255,7 +255,7 @@ class PeerClient:
             self.failures[call.request.route.receiver] = 'no reply in time'
         self._complete(call, None)
 
-    def _lateness_of(self, request: Request) -> float:
+    def _extra_time_for(self, request: Request) -> float:
         """Return how many seconds after the timeout the reply to a request is still awaited.
 
         A slow link needs that long for a large message. If the message was sent again instead, the
@@ -306,7 +306,7 @@ class PeerClient:
 
     def _complete(self, call: '_Call', reply: Reply | None) -> None:
         """Call the callback, unless it was called already or the node stops."""
-        self._open.pop(call, None)
+        self._open_calls.pop(call, None)
         on_reply, call.on_reply = call.on_reply, None
         if on_reply is not None and not self._is_stopped:
             on_reply(call.request, reply)

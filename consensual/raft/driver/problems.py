@@ -142,7 +142,7 @@ def _check_files(state: State) -> Iterator[Problem]:
     if not any(has_files[voter] for voter in voters):
         return
     for voter in voters:
-        if has_files[voter] is False:
+        if has_files[voter] is False:  # None: it has not told this leader yet
             yield Problem(
                 'files',
                 f'The voter {voter.id} has no files, so each restart loses its vote and its data.',

@@ -125,7 +125,7 @@ class Verification(Struct, frozen=True):
     agreeing: the members with the state that a majority of the voters has. If all members that
         have replied have the same state, these members, even if they are not a majority.
     differing: the members with another state. If states differ and none has a majority, all members
-        that have replied: then it is not known which replica is right.
+        that have replied: then it is not known which state is right.
     unverified: the members that have not replied.
     """
 
@@ -170,7 +170,10 @@ class Verification(Struct, frozen=True):
             'first, or the states will differ again.'
         )
         if not self.agreeing:
-            return f'{cause} Then choose one replica, and restore it on all members: see {_GUIDE}'
+            return (
+                f"{cause} Then choose one member's state, and restore it on all members: see "
+                f'{_GUIDE}'
+            )
         return (
             f'{cause} Then replace the data of {_join(self.differing)}, one member after the '
             f'other, and never one of the majority: see {_GUIDE}'
@@ -240,10 +243,10 @@ class MemberReports:
 
     digests, verification: fields of this node's own report, which `Verifier` sets.
     agreed_index: another one, which `AgreedSnapshots` sets.
-    explain_no_agreed_snapshot: returns that field of this node's status.
-    latest, rounds: the reports that were collected last, and the number of collections so far.
-        `latest` leaves out silent replicas, because no activation waits for them, and the lost
-        incarnation of a node whose new one replies.
+    explain_no_agreed_snapshot: returns `NodeStatus.no_agreed_snapshot`.
+    latest: the reports that were collected last. It leaves out silent replicas, because no
+        activation waits for them, and the lost incarnation of a node whose new one replies.
+    collections: how many times `latest` was collected.
     is_awaited: a call waits for the next collection, which `Upgrades` starts.
     """
 
@@ -255,7 +258,7 @@ class MemberReports:
         self.latest: Mapping[Member, MemberReport] = {}
         self.agreed_index = 0
         self.explain_no_agreed_snapshot: Callable[[], str | None] = lambda: None
-        self.rounds = 0
+        self.collections = 0
         self.is_awaited = False
         self._started_at = runtime.loop.time()
         self._activity = ActivityCounter(
@@ -335,7 +338,7 @@ class MemberReports:
                 for member, report in reports.items()
                 if not (report.error and member in excused)
             }
-            self.rounds += 1
+            self.collections += 1
         return reports
 
     async def collect_from(self, members: Collection[Member]) -> Mapping[Member, MemberReport]:

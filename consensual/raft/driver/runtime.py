@@ -144,7 +144,7 @@ class RaftRuntime:
         self._inbox: list[Event] = []
         self._reply_callbacks: dict[int, Callable[[Reply], None]] = {}
         self._last_request_id = 0
-        self._until_durable: list[tuple[int, Future[None]]] = []  # (write number, its waiter)
+        self._durability_waiters: list[tuple[int, Future[None]]] = []  # with their write numbers
         self._is_scheduled = False
         self._timer = Timer(loop, self._reach_deadline)
         self._writing: Future[None] | None = None
@@ -301,7 +301,7 @@ class RaftRuntime:
         callbacks, self._reply_callbacks = self._reply_callbacks, {}
         for on_reply in callbacks.values():
             on_reply(Refused(NodeStopped.__name__, str(error)))
-        for _, future in self._until_durable:
+        for _, future in self._durability_waiters:
             if not future.done():
                 future.set_exception(error)
         for component in self.components:  # last: it cancels the retries of rejected calls
@@ -321,9 +321,10 @@ class RaftRuntime:
         self.add_event(DeadlineReached())
 
     def _replace_lost_turn(self, inbox: list[Event]) -> None:
-        """Run the turn that was scheduled before this call, unless it has taken that inbox.
+        """Run a turn if the one that was scheduled before this call was lost.
 
-        A signal can interrupt the event loop between taking a callback and running it.
+        A signal can interrupt the event loop between taking a callback and running it. Each turn
+        replaces `_inbox`, so none has run if that is still the same list.
         """
         if inbox is self._inbox:
             self._turn()
@@ -448,7 +449,7 @@ class RaftRuntime:
         # Writes are numbered. `barrier` is the number of the write that has the latest change.
         if durability.barrier > durability.durable_number:
             future: Future[None] = self.loop.create_future()
-            self._until_durable.append((durability.barrier, future))
+            self._durability_waiters.append((durability.barrier, future))
             await future
 
     # One turn.
@@ -495,12 +496,14 @@ class RaftRuntime:
                 break
             self._raft.step(WriteCompleted(effects.write.number), now)  # releases replies
         self._timer.set(effects.deadline)
-        if self._until_durable:
+        if self._durability_waiters:
             durable = self.state.durability.durable_number
-            for number, future in self._until_durable:
+            for number, future in self._durability_waiters:
                 if number <= durable and not future.done():
                     future.set_result(None)
-            self._until_durable = [each for each in self._until_durable if each[0] > durable]
+            self._durability_waiters = [
+                each for each in self._durability_waiters if each[0] > durable
+            ]
 
     def _send(self, effects: Effects) -> None:
         for message in effects.log_messages:

@@ -33,7 +33,7 @@ failed. A disk that damages every snapshot must not keep the node busy with new 
 class SnapshotStreams:
     """The snapshots that a node sends and receives, from its start to its stop.
 
-    is_recorded: the node has a recorder. A trace contains all data, so nothing is streamed.
+    is_recorded: the node's recorder needs whole snapshots, so nothing is streamed.
     send: sends a chunk that was read.
     on_unreadable: reports a chunk that could not be read.
     on_failure: stops the node.

@@ -194,12 +194,12 @@ def count_up_to(index: int, state: State) -> int:
     # The snapshot says how many more commands than entries it covers.
     snapshot = state.snapshot
     log = state.log
-    known = state.snapshot_index
-    count = known + (0 if snapshot is None else read_batched(snapshot.data))
-    if index >= known:
-        return count + log.count(known + 1, index)
+    covered = state.snapshot_index
+    count = covered + (0 if snapshot is None else read_batched(snapshot.data))
+    if index >= covered:
+        return count + log.count(covered + 1, index)
     kept = max(index, log.base_index)
-    return count - log.count(kept + 1, known) - (kept - index)
+    return count - log.count(kept + 1, covered) - (kept - index)
 
 
 def _urls(members: tuple[Member, ...]) -> tuple[URL, ...]:

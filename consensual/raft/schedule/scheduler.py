@@ -298,7 +298,7 @@ class Scheduler:
         """Return the call of a handler.
 
         Raises `InvariantViolated` if this node's version lacks what was active when a timer was
-        set. Skipping the timer would make the replicas differ.
+        set. Skipping the timer would make the states differ.
         """
         if (handler := self._handlers.get(action)) is None:
             raise InvariantViolated(str(missing_handler(context.index, action)))

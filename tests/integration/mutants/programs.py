@@ -191,8 +191,8 @@ IN_USE = (
         'uncommitted_program_allows_commands',
         Edit(
             CHECK,
-            '        committed = self._runtime.state.committed_configuration\n        used =',
-            '        committed = self._runtime.state.latest_configuration\n        used =',
+            '        committed = self._runtime.state.committed_configuration\n        active =',
+            '        committed = self._runtime.state.latest_configuration\n        active =',
         ),
         'a command is sent only after the program that allows it is committed (design §4)',
         0,

@@ -167,7 +167,7 @@ class Applier:
         self._sessions: Sessions[Outcome] = Sessions()
         self._backlog: deque[Entry] = deque()  # the first one comes after `started_index`
         self._commands: EntryCommands | None = None  # of the entry that is being applied
-        self._between = CallsBetweenCommands()
+        self._deferred = CallsBetweenCommands()
         self._loop: AbstractEventLoop | None = None
         self._drain_task: Task[None] | None = None
         self._is_awaiting = False  # an asynchronous handler has not returned yet
@@ -238,7 +238,7 @@ class Applier:
         self.captures.stop()
         if self._drain_task is not None:
             await wait([self._drain_task])
-        self._between.fail(NodeStopped('the node was stopped'))
+        self._deferred.fail(NodeStopped('the node was stopped'))
 
     def abandon(self) -> None:
         """Discard all work, because the event loop was closed."""
@@ -248,7 +248,7 @@ class Applier:
         self._loop = self._drain_task = self._restoring = None
         self._is_awaiting = self._is_scheduled = False
         self._backlog.clear()
-        self._between.clear()
+        self._deferred.clear()
 
     def add_committed(self, first: int, entries: Sequence[Entry]) -> None:
         """Add committed entries, which `run` applies. `first` is the index of the first one."""
@@ -277,7 +277,7 @@ class Applier:
             self._is_reset_due = True
         else:
             self._reset_state_machine()
-            self._run_between()
+            self._run_deferred()
 
     def _reset_state_machine(self) -> None:
         self._is_reset_due = False
@@ -350,7 +350,7 @@ class Applier:
         for component in self.components:
             component.was_restored(snapshot.index, self._sessions.by_id)
         self._report_configuration(snapshot.configuration_index, snapshot.configuration)
-        self._run_between()
+        self._run_deferred()
         self._report_index()
         return self.run()
 
@@ -381,22 +381,22 @@ class Applier:
         The returned future receives the function's result or exception, or `NodeStopped` if the
         node stops before the call.
         """
-        future = self._between.add(call, is_capture=is_capture)
+        future = self._deferred.add(call, is_capture=is_capture)
         if not self._is_awaiting and not self.is_restoring:
-            self._run_between()
+            self._run_deferred()
             if self._loop is None:  # a batch that has started goes on only after the next start
-                self._between.fail(NodeStopped('the node was stopped'))
+                self._deferred.fail(NodeStopped('the node was stopped'))
         return future
 
-    def _run_between(self) -> None:
+    def _run_deferred(self) -> None:
         if not self.is_suspect:
-            self._between.run(is_in_batch=self._commands is not None)
+            self._deferred.run(is_in_batch=self._commands is not None)
 
     def trust(self) -> None:
         """End `is_suspect`, and complete the calls that have waited."""
         self.is_suspect = False
         if not (self._is_awaiting or self.is_restoring):
-            self._run_between()
+            self._run_deferred()
         self._report_index()
 
     @property
@@ -444,7 +444,7 @@ class Applier:
                 self._loop = None
                 self._on_failure(error)  # no command is half applied, so the state is intact
                 return None
-            except Exception as error:  # skipping the entry would make the replicas differ
+            except Exception as error:  # skipping the entry would make the states differ
                 self._logger.exception('entry %d could not be applied', index)
                 self._fail(f'entry {index} could not be applied: {describe_error(error)}')
                 return None
@@ -473,7 +473,7 @@ class Applier:
                 self._end_awaited(index, content, await self._await(index, content, awaitable))
                 if self.is_restoring:
                     return self._start_restoring()
-                self._run_between()
+                self._run_deferred()
                 self._report_index()
                 if loop.time() > end:
                     await sleep(0)
@@ -581,7 +581,7 @@ class Applier:
             self._report(index, commands)
         if awaitable is not None:
             return index, commands, awaitable
-        self._run_between()
+        self._run_deferred()
         return None
 
     def _start_commands(self, index: int, entry: Entry, batch: Command) -> EntryCommands | None:

@@ -139,29 +139,29 @@ class StateCaptures:
         only_small: bool,
     ) -> 'Future[Capture]':
         loop = get_running_loop()
-        current, copied, is_slow = self._machine.read_state(can_fork=self._can_fork)
+        live, copied, is_slow = self._machine.read_state(can_fork=self._can_fork)
         copied = chain(copied, after)
         if only_small:
             if is_slow:
                 raise StateTooLarge
             before = _only_small(before)
-            current = _only_small(chain(current, copied))
+            live = _only_small(chain(live, copied))
             copied = iter(())
-        current = chain(before, current)
+        live = chain(before, live)
         end = loop.time() + SLICE_TIME
         lines: list[bytes] = []
-        for line in () if is_slow else chain(current, copied):
+        for line in () if is_slow else chain(live, copied):
             lines.append(line)
             if is_slow := loop.time() > end:
                 break
         self.was_slow = is_slow and not only_small
         if not is_slow:
             return loop.run_in_executor(own_threads, _run, job, spool, lines)
-        if not only_small and (forked := self._fork(job, spool, chain(lines, current, copied))):
+        if not only_small and (forked := self._fork(job, spool, chain(lines, live, copied))):
             return forked
         for line in without_steps(lines):
             spool.append(line + b'\n')
-        return self._continue_in_slices(job, spool, current, copied)
+        return self._continue_in_slices(job, spool, live, copied)
 
     def _fork(self, job: Job, spool: Spool, lines: Iterator[bytes]) -> 'Future[Capture] | None':
         """Run a job in a forked process; return None if there can be none."""
@@ -182,21 +182,22 @@ class StateCaptures:
         return reading
 
     def _continue_in_slices(
-        self, job: Job, spool: Spool, current: Iterator[bytes], copied: Iterator[bytes]
+        self, job: Job, spool: Spool, live: Iterator[bytes], copied: Iterator[bytes]
     ) -> 'Future[Capture]':
         """Read the rest of a state. See `GuardedMachine.read_state` for the two iterators."""
         loop = get_running_loop()
         reading: Future[None] = loop.create_future()  # done when the pause can end
-        _read_slice(current, spool, reading)
+        _read_slice(live, spool, reading)
         self._in_slices.add(reading)
         self.is_pausing = self.is_pausing or not reading.done()
         reading.add_done_callback(self._end_slices)
 
         async def finish() -> Capture:
-            await _read_slices(current, spool, reading)
+            await _read_slices(live, spool, reading)
             return await loop.run_in_executor(own_threads, _run_after_slices, job, spool, copied)
 
         def end_reading(_: object) -> None:
+            # `cancel` returns False if the future is done, perhaps with an exception.
             if not reading.cancel() and not reading.cancelled():
                 reading.exception()  # or asyncio would log it, if the task was cancelled
 

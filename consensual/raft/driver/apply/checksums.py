@@ -1,8 +1,8 @@
-"""Checksums of what commands returned, so that replicas which differ are noticed within seconds.
+"""Checksums of what commands returned, so that states which differ are noticed within seconds.
 
 Raft gives all nodes the same commands. If a command returns another result on one node, that
 node's state probably differs, too. `divergence` adds `@outcomes` entries, which no node applies
-(see `verification`). They divide the log into *intervals*, and carry the checksums. Example:
+(see `checks`). They divide the log into *intervals*, and carry the checksums. Example:
 
     40  @outcomes  null          ends the interval that started at the last such entry, say 10
     41  put                      belongs to the next interval
@@ -77,6 +77,7 @@ class OutcomeChecksums:
     changed_result: the end of the latest interval for which a replay has had other checksums than
         the log, and the name of such a command.
     uncompared: the names of the commands whose outcomes are left out.
+    is_watched: `divergence` knows that there are outcomes to compare.
     on_outcome: called once there are new results and `is_watched` is False, which then turns True.
     on_failure: called for each command that has failed, after `failures` has it.
     on_process_error: called when a command raised an error that may be local, like `MemoryError`.
@@ -94,8 +95,8 @@ class OutcomeChecksums:
         self.on_failure: Callable[[Failure], None] = lambda _: None
         self._count = 0  # without `results`
         self._sums: dict[str, int] = {}
-        self._needs_record = False
-        self._batch_end = 0
+        self._needs_record = False  # commands of an earlier interval have no failure record yet
+        self._batch_end = 0  # the `Applier.applied_count` at which `results` are encoded next
         self._is_protocol_2 = False
         self._start: int | None = None  # None if the node has not applied the whole interval
         self._ended: deque[Interval] = deque(maxlen=INTERVALS_KEPT)
@@ -127,7 +128,7 @@ class OutcomeChecksums:
                 if self.has_failure_records:
                     self.failures.add(number, action, cause)
                 self.on_failure(Failure(number, action, type(cause).__name__))
-            if _is_of_process(cause):
+            if _is_process_error(cause):
                 self.on_process_error()
             return len(str(outcome.error)) + len(declared_in(outcome.error))
         if type(outcome.value) in CONSTANTS:
@@ -247,7 +248,7 @@ def _encode_number(number: Any) -> bytes:
         return b'%x' % hash(number)
 
 
-def _is_of_process(error: BaseException) -> bool:
+def _is_process_error(error: BaseException) -> bool:
     """Return whether an exception was probably raised only in this process, and not on all nodes.
 
     An `OSError` without `errno`, such as `PermissionError('no')`, comes from the handler's code.

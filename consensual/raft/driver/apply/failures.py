@@ -208,10 +208,10 @@ class Failures:
         if len(self._unrecorded) > LIMIT:
             oldest = self._unrecorded.popleft()
             self._after = oldest.number
-            self._settle(oldest, None)
+            self._settle_doubt(oldest, None)
         self._skip_records_before(number)
         if self._ahead:
-            self._judge(failure, self._ahead[0])
+            self._report_if_lost(failure, self._ahead[0])
 
     def note_late(self, failure: Failure, *, is_replayed: bool) -> None:
         """Note that the latest failure is of a command whose caller may have its result already."""
@@ -223,9 +223,9 @@ class Failures:
         else:  # its protocol version has no records
             self.doubted = failure
 
-    def _settle(self, failure: Failure, record: FailureRecord | None) -> None:
-        """Decide about a replayed failure, by the one record that counts for it."""
-        if self.awaiting_proof is None:  # all replayed ones were before this one
+    def _settle_doubt(self, failure: Failure, record: FailureRecord | None) -> None:
+        """Doubt a replayed failure unless its record proves it. With None, it gets no record."""
+        if self.awaiting_proof is None:  # no failure of the replay is left to settle
             return
         if record is None or not record.proves(failure):
             self.doubted = failure
@@ -241,8 +241,8 @@ class Failures:
         while self._unrecorded and self._unrecorded[0].number <= record.end:
             failure = self._unrecorded.popleft()
             revived.discard((failure.number, failure.action))
-            self._judge(failure, record)
-            self._settle(failure, record)
+            self._report_if_lost(failure, record)
+            self._settle_doubt(failure, record)
         if revived:
             self.report(_revived_command(*min(revived)))
         self._after = max(self._after, record.end)
@@ -252,7 +252,7 @@ class Failures:
         while self._ahead and self._ahead[0].end < number:
             self._ahead.popleft()
 
-    def _judge(self, failure: Failure, record: FailureRecord) -> None:
+    def _report_if_lost(self, failure: Failure, record: FailureRecord) -> None:
         if self.lost is None and record.has_succeeded(failure):
             self.report(_lost_command(failure))
 

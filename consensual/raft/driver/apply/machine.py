@@ -103,7 +103,7 @@ class GuardedMachine:
             if (
                 can_fork
                 and isinstance(machine, LendsState)
-                and not _replaces_only(type(machine), 'snapshot', 'lend_state')
+                and not _overrides_only(type(machine), 'snapshot', 'lend_state')
             ):
                 return encode_copy(machine.lend_state()), iter(()), False
             if is_unshared(machine.snapshot):
@@ -122,7 +122,7 @@ class GuardedMachine:
         before = self.program
         machine = self.check_snapshot_support()
         self.use(program, is_restoring=True)
-        if not isinstance(machine, RestoresInSteps) or _replaces_only(
+        if not isinstance(machine, RestoresInSteps) or _overrides_only(
             type(machine), 'restore', 'restore_in_steps'
         ):
             restore: Callable[[Any], object] = machine.restore
@@ -144,7 +144,7 @@ class GuardedMachine:
         return self.state_machine
 
 
-def _replaces_only(cls: type, method: str, variant: str) -> bool:
+def _overrides_only(cls: type, method: str, variant: str) -> bool:
     """Return whether a subclass overrides `method` but not `variant`, which would bypass it."""
     return next(
         (

@@ -119,6 +119,7 @@ def lines_to_compare(schedule: Schedule) -> tuple[Iterable[bytes], Iterable[byte
     """
     if not schedule.has_state:
         return (), ()
+    # The empty line says that the next item has lines of its own; see `_encode_each`.
     return chain([b'[', b''], schedule.lines(), [b',']), [b']']
 
 

@@ -39,7 +39,7 @@ class BacklogReporter:
         self._timer = Timer(runtime.loop, self._report)
         self._started_at = runtime.loop.time()
         self._is_loaded = False
-        self._is_behind = False
+        self._is_far_behind = False
         # The commit index and the result of `_measure` at the last report.
         self._last_commit_index = 0
         self._last_text = ''
@@ -78,15 +78,15 @@ class BacklogReporter:
             return
         self._check_leader()
         state = self._runtime.state
-        was_behind = self._is_behind
+        was_behind = self._is_far_behind
         commit_index = state.commit_index
         # After a start or a reset, the commit index can be lower than `_last_commit_index`.
         due_index = min(self._last_commit_index, commit_index)
         incoming = state.incoming_snapshot
         is_changing_state = incoming is not None or self._applier.is_restoring
-        self._is_behind = is_changing_state or self._applier.applied_index < due_index
+        self._is_far_behind = is_changing_state or self._applier.applied_index < due_index
         text, done, total = self._measure()
-        if self._is_behind:
+        if self._is_far_behind:
             is_unchanged = (text, done) == (self._last_text, self._last_done)
             if incoming is not None and (is_unchanged or incoming.term < state.current_term):
                 return  # the transfer has stopped, perhaps for ever: its leader may be gone

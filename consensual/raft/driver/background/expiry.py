@@ -101,12 +101,12 @@ class ExpiryRequests(Component):
             for action in actions:
                 call = self._commands.submit(action, 'null', TIMEOUT, is_urgent=True)
                 self._unfinished += 1
-                call.future.add_done_callback(self._end)
+                call.future.add_done_callback(self._end_command)
         except Overloaded:  # too many commands are waiting
             self._backlog_until = -inf
             self._timer.set(self._last_sent + INTERVAL)
 
-    def _end(self, future: 'Future[Any]') -> None:
+    def _end_command(self, future: 'Future[Any]') -> None:
         if future.exception() is not None:
             self._backlog_until = -inf
         self._unfinished -= 1

@@ -1,4 +1,4 @@
-"""Does the I/O by which an empty node gets into a cluster: for peers, their files, and a backup.
+"""Does the I/O of an empty node: finds its peers, checks their files, and loads a backup.
 
 `core.bootstrap` decides what follows from the peers, and whether this node restores the backup.
 """
@@ -53,7 +53,7 @@ class Joining(Component):
         self._directory = directory
         self._tasks: list[Task[None]] = []
         self._is_needed = any(each is not None for each in (find_peers, load_backup, directory))
-        self._checked: dict[str, int] = {}  # the last round in which each peer's file was checked
+        self._checked_in_round: dict[str, int] = {}  # by peer: when its file was last checked
 
     def before_step(self) -> None:
         """Start what is due."""
@@ -77,7 +77,7 @@ class Joining(Component):
         runtime = self._runtime
         await sleep(0)  # an eager task would run before the core has the replies of this turn
         while (peer := self._find_unchecked()) is not None:
-            self._checked[peer] = runtime.state.discovery.round
+            self._checked_in_round[peer] = runtime.state.discovery.round
             runtime.add_event(PeerFileChecked(peer, await directory.is_stray(peer)))
         self._directory = directory
 
@@ -85,7 +85,7 @@ class Joining(Component):
         state = self._runtime.state
         for file in state.settings.peer_files:
             is_running = file.peer in state.discovery.replies
-            if is_running and self._checked.get(file.peer) != state.discovery.round:
+            if is_running and self._checked_in_round.get(file.peer) != state.discovery.round:
                 return file.peer
         return None
 

@@ -145,17 +145,17 @@ class RetainedResults(Component):
         self._sessions.clear()
         self._closed &= sessions.keys()
         self._size = 0
-        for number, session in sessions.items():
+        for session_id, session in sessions.items():
             for sequence, outcome in session.outcomes.items():
                 one = range(sequence, sequence + 1)
                 size = _measure(outcome)
-                applied = AppliedCommands(number, one, session.lowest_pending, {}, size)
+                applied = AppliedCommands(session_id, one, session.lowest_pending, {}, size)
                 self.commands_applied(index, applied)
 
     # What the nodes no longer keep.
 
     def before_step(self) -> None:
-        """Acknowledge the results of ended clients. Above the limit, the leader does more."""
+        """Acknowledge the results of ended clients; on a leader above the limit, of others too."""
         state = self._runtime.state
         limit = self._runtime.settings.result_limit
         is_full = self._size > limit and state.leader == state.id
@@ -183,24 +183,24 @@ class RetainedResults(Component):
         excess: list[Command] = []
         size = self._size
         capacity = self._runtime.settings.session_limit
-        for number, kept in self._sessions.items():
-            if number in self._closed or (size > limit and kept.size > limit // capacity):
-                newest = self._find_newest_to_drop(number, kept)
+        for session_id, kept in self._sessions.items():
+            if session_id in self._closed or (size > limit and kept.size > limit // capacity):
+                newest = self._find_newest_to_drop(session_id, kept)
                 if newest is not None:
-                    excess.append(acknowledge(number, newest))
+                    excess.append(acknowledge(session_id, newest))
                 if newest == kept.newest:
                     size -= kept.size
         return excess
 
-    def _find_newest_to_drop(self, number: int, kept: KeptSize) -> int | None:
+    def _find_newest_to_drop(self, session_id: int, kept: KeptSize) -> int | None:
         """Return up to which command the results of a session may be dropped; None for none.
 
         A node of protocol version 2 takes the rejection of an overtaken command for an eviction,
         and applies its other pending commands twice. While such a node may be a member, stop before
         a gap.
         """
-        session = self._runtime.applier.sessions.get(number)
-        if session is None or number in self._closed or self._protocol_version >= 3:
+        session = self._runtime.applier.sessions.get(session_id)
+        if session is None or session_id in self._closed or self._protocol_version >= 3:
             return kept.newest
         gap = session.find_gap()
         if gap > kept.newest:

@@ -202,7 +202,9 @@ class Snapshotter(Component):
         await self.store(SnapshotTaken(incarnation, index, data, checksum), count, started_at)
 
     async def store(self, taken: SnapshotTaken, count: int, started_at: float) -> None:
-        """Pass a snapshot to the core, unless that has a later one. Wait for an agreed one's write.
+        """Pass a snapshot to the core, unless that has a later one.
+
+        If the snapshot is an agreed one, also wait until it is durable.
 
         count: `OutcomeChecksums.count` at its entry.
         """

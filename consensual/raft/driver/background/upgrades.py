@@ -2,7 +2,7 @@
 
 `core.versions` explains "active". The leader's core decides from the replies; see `core.upgrades`.
 Another node requests them only for a call that needs something inactive, so that the error can name
-the member that lacks it; see `command_check`.
+the member that lacks it, and at its start; see `command_check`.
 """
 
 from asyncio import Task
@@ -54,7 +54,7 @@ class Upgrades(Component):
         self._is_ahead = False  # this node's version has something that is not active
         self._missing: frozenset[str] = frozenset()  # the commands of the last warning
         self._compare_at = -inf  # no comparison before this time of the event loop
-        self._pause = FIRST_PAUSE
+        self._comparison_pause = FIRST_PAUSE
 
     def before_step(self) -> None:
         """Poll the members every second, while this node leads or a call waits for the replies."""
@@ -71,7 +71,7 @@ class Upgrades(Component):
         can_activate = isinstance(state.role, Leader) and is_between_changes(state, state.role)
         if can_activate or self._member_reports.is_awaited:
             self._polling = self._runtime.loop.create_task(self._poll())
-            self._polling.add_done_callback(self._end)
+            self._polling.add_done_callback(self._end_polling)
 
     def _warn_of_missing_commands(self, active: Program | None) -> None:
         if active is None:
@@ -122,15 +122,15 @@ class Upgrades(Component):
         now = self._runtime.loop.time()
         if now < self._compare_at:
             return False
-        self._compare_at = now + self._pause
-        self._pause = min(2 * self._pause, LONGEST_PAUSE)
+        self._compare_at = now + self._comparison_pause
+        self._comparison_pause = min(2 * self._comparison_pause, LONGEST_PAUSE)
         try:
             return not (await self._verify(VERIFICATION_TIMEOUT)).differing
         except ConsensualError as error:
             self._runtime.logger.info('no new protocol version is activated yet: %s', error)
             return False
 
-    def _end(self, polling: 'Task[None]') -> None:
+    def _end_polling(self, polling: 'Task[None]') -> None:
         self._polling = None
         self._member_reports.is_awaited = False
         self._runtime.schedule()  # calls may wait for the reports

@@ -100,7 +100,7 @@ class AgreedSnapshots(Component):
 
     attempt: the latest one. All earlier ones have ended.
     kept: the revision of the latest snapshot that was agreed on or restored in this run.
-    tried: the revision of the latest automatic attempt, unless this node was in its way.
+    tried: the revision of the latest automatic attempt, unless this node objected or replayed it.
     size: bytes of the latest capture.
     on_change: called when `revision` may have changed.
     """
@@ -131,7 +131,7 @@ class AgreedSnapshots(Component):
 
     @property
     def revision(self) -> Revision:
-        """That of the present state."""
+        """The revision of the present state."""
         return Revision(self._applier.checksums.count, self._applier.machine.program)
 
     # Objections. Each text follows the id of a node.
@@ -201,8 +201,9 @@ class AgreedSnapshots(Component):
     def inspect(self) -> list[Problem]:
         """Return the problem 'state' if an attempt has found a difference."""
         verification = self._reports.verification
-        is_named = verification is not None and verification.differing  # that has its own problem
-        if not self._states_differ or is_named:
+        # `problems.check_states` reports the difference then, and names the members.
+        is_reported = verification is not None and verification.differing
+        if not self._states_differ or is_reported:
             return []
         text = 'The states of the voters differ.'
         return [Problem('state', text, 'For advice, run: consensual verify')]
@@ -249,9 +250,9 @@ class AgreedSnapshots(Component):
                     self._fail('another attempt has begun')
                     self._begin(proposal)
             case Answer() as answer if self.attempt is not None:
-                self._count(self.attempt, answer)
+                self._count_answer(self.attempt, answer)
 
-    def _count(self, attempt: Attempt, answer: Answer) -> None:
+    def _count_answer(self, attempt: Attempt, answer: Answer) -> None:
         agreement = attempt.agreement
         if not agreement.is_open:
             return
@@ -282,25 +283,25 @@ class AgreedSnapshots(Component):
         if attempt.is_automatic and not is_replayed and not objection:
             self.tried = attempt.revision
         # A node that catches up must not capture its state for each attempt that has failed.
-        outcome = agreement.foresee(state.log, state.commit_index)
-        is_answering = outcome.is_open and state.me in agreement.voters
+        foreseen = agreement.foresee(state.log, state.commit_index)
+        is_answering = foreseen.is_open and state.me in agreement.voters
         if is_replayed:
             # A digest from before the start may still complete the agreement. But that digest may
             # be of other code, and an operator's request was not meant for the replayed state.
             objection = 'was restarted'
-            is_needed = not outcome.failure and index > self._applier.restored_index
+            needs_capture = not foreseen.failure and index > self._applier.restored_index
         else:
-            is_needed = not outcome.failure and not (is_answering and objection)
+            needs_capture = not foreseen.failure and not (is_answering and objection)
         if is_answering and objection:
             self.spawn(self._answer(attempt, objection=objection))
-        if not is_needed:
+        if not needs_capture:
             attempt.finished.set()
             return
-        capturing = self._capture(only_small=attempt.is_automatic and not outcome.digest)
-        is_voting = is_answering and not objection
-        task = self.spawn(self._take_part(attempt, capturing, is_voting=is_voting))
+        capturing = self._capture(only_small=attempt.is_automatic and not foreseen.digest)
+        gives_digest = is_answering and not objection
+        task = self.spawn(self._take_part(attempt, capturing, gives_digest=gives_digest))
         task.add_done_callback(lambda _: _end(attempt, capturing))
-        if outcome.digest:
+        if foreseen.digest:
             self._snapshotter.hold_until(task)
 
     def _capture(self, *, only_small: bool) -> 'Future[Capture]':
@@ -317,11 +318,11 @@ class AgreedSnapshots(Component):
     # One attempt.
 
     async def _take_part(
-        self, attempt: Attempt, capturing: 'Future[Capture]', *, is_voting: bool
+        self, attempt: Attempt, capturing: 'Future[Capture]', *, gives_digest: bool
     ) -> None:
         candidate = await self._make_candidate(capturing)
-        if is_voting:
-            await self._vote(attempt, candidate)
+        if gives_digest:
+            await self._give_digest(attempt, candidate)
         await attempt.decided.wait()
         agreement = attempt.agreement
         if not agreement.digest:
@@ -345,7 +346,7 @@ class AgreedSnapshots(Component):
         self.size = len(capture.data)
         return Candidate(capture, digest)
 
-    async def _vote(self, attempt: Attempt, candidate: Candidate) -> None:
+    async def _give_digest(self, attempt: Attempt, candidate: Candidate) -> None:
         # Look again: only a capture shows what it leaves out.
         objection = candidate.failure or self.find_objection(is_automatic=attempt.is_automatic)
         await self._answer(attempt, digest=candidate.digest, objection=objection)
@@ -449,4 +450,4 @@ def _end(attempt: Attempt, capturing: 'Future[Capture]') -> None:
     attempt.finished.set()
     # A task that is cancelled before its first step has not awaited the capture.
     if not capturing.cancel() and not capturing.cancelled():
-        capturing.exception()
+        capturing.exception()  # read it, or asyncio would log it

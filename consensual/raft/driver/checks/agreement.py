@@ -102,16 +102,16 @@ class Agreement:
 
     def foresee(self, log: Log, commit_index: int) -> 'Agreement':
         """Return this attempt as it will be when the committed entries are applied."""
-        future = Agreement(self.index, self.voters)
-        for index in range(self.index + 2, commit_index + 1):
+        foreseen = Agreement(self.index, self.voters)
+        for index in range(self.index + 2, commit_index + 1):  # `self.index + 1` is the proposal
             match read_marker(log.entry_at(index).payload):
                 case Answer() as answer:
-                    future.add(answer)
+                    foreseen.add(answer)
                 case Proposal() as proposal if self.is_replaced_by(proposal):
-                    future.fail('another attempt has begun')
-            if not future.is_open:
+                    foreseen.fail('another attempt has begun')
+            if not foreseen.is_open:
                 break
-        return future
+        return foreseen
 
 
 def read_marker(payload: object) -> Proposal | Answer | None:

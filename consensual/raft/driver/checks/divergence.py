@@ -95,10 +95,10 @@ class Divergence(Component):
         self._checksums = checksums = runtime.applier.checksums
         self._task: Task[None] | None = None
         self._urgent: Future[None] | None = None  # ends the pause of the task
-        self._early_at = -inf  # when the checksums were last written without a pause
-        self._suspects: set[str] = set()  # commands whose outcomes differ
-        # For each former suspect, the earliest time at which it may cause another comparison.
-        self._compared: dict[str, float] = {}
+        self._hurried_at = -inf  # when the checksums were last written without a pause
+        self._differing_commands: set[str] = set()  # their outcomes differ from those in the log
+        # For each command that has caused a comparison, when it may cause the next one.
+        self._compare_again_at: dict[str, float] = {}
         self._disputed: list[Interval] = []  # the checksums in the log that differ from this node's
         self._has_read_log = False
         self._recovered_count = 0  # `RaftRuntime.recovered_index` at the start, as `Context.index`
@@ -120,7 +120,7 @@ class Divergence(Component):
         if not self._applier.is_suspect:
             return
         if state.is_attached and state.configuration.members == (state.me,):
-            self._trust()  # an operator has chosen this replica, for example by `solo`
+            self._trust()  # an operator has chosen this node's state, for example by `solo`
         else:
             self._start()
 
@@ -189,8 +189,8 @@ class Divergence(Component):
         All nodes may raise that error for every command, so do this at most once per `INTERVAL`.
         """
         now = self._runtime.loop.time()
-        if now >= self._early_at + INTERVAL:
-            self._early_at = now
+        if now >= self._hurried_at + INTERVAL:
+            self._hurried_at = now
             self._wake()
 
     def _log_error(self, task: 'Task[None]') -> None:
@@ -209,7 +209,7 @@ class Divergence(Component):
         checksums = self._checksums
         try:
             while self._is_active and (
-                self._suspects or applier.is_suspect or not checksums.is_empty
+                self._differing_commands or applier.is_suspect or not checksums.is_empty
             ):
                 # Before the pause: a leader may end the interval, and fail to write its sums.
                 has_outcomes = not checksums.is_empty
@@ -222,7 +222,7 @@ class Divergence(Component):
                     self._runtime.recovered_index, state.commit_index
                 )
                 try:
-                    if self._suspects or (applier.is_suspect and now >= self._recheck_at):
+                    if self._differing_commands or (applier.is_suspect and now >= self._recheck_at):
                         await self._find_wrong_states()
                     elif is_urgent or (state.leader == state.id and has_outcomes and has_replayed):
                         await self._write_checksums()
@@ -268,9 +268,9 @@ class Divergence(Component):
         if names and interval.end <= self._runtime.recovered_index:
             self._checksums.changed_result = interval.end, names[0]
         now = self._runtime.loop.time()
-        differing = {name for name in names if now >= self._compared.get(name, now)}
+        differing = {name for name in names if now >= self._compare_again_at.get(name, now)}
         if differing:
-            self._suspects |= differing
+            self._differing_commands |= differing
             self._disputed = [*self._disputed[-INTERVALS_KEPT:], interval]
             self._wake()
         return None
@@ -286,41 +286,41 @@ class Divergence(Component):
 
     async def _find_wrong_states(self) -> None:
         """Compare the states, because outcomes differ or this node is suspect."""
-        suspects = sorted(self._suspects)
+        commands = sorted(self._differing_commands)
         disputed = self._disputed
         next_time = inf
         try:
             verification, reports = await self._verifier.compare_states(VERIFICATION_TIMEOUT)
         except SnapshotUnsupported as error:
-            self._warn(suspects, f'The states cannot be compared: {error}.')
+            self._warn(commands, f'The states cannot be compared: {error}.')
         else:
             agreeing = {id_of(url) for url in verification.agreeing}
             if self._runtime.state.id in agreeing and self._is_majority(agreeing):
                 self._trust()
             if not verification.differing:
-                self._warn(suspects, 'The states are equal.')
+                self._warn(commands, 'The states are equal.')
             else:  # without a majority now, there can be one when other nodes are back
                 next_time = self._runtime.loop.time() + PAUSE
                 if (right := self._find_right_state(verification, reports, disputed)) is not None:
                     text = json.encode(right).decode()
                     await self._commands.add_marker(RIGHT_STATE, text, INTERVAL)
-        self._compared.update(dict.fromkeys(suspects, next_time))
-        self._suspects.difference_update(suspects)
+        self._compare_again_at.update(dict.fromkeys(commands, next_time))
+        self._differing_commands.difference_update(commands)
         if self._disputed is disputed:
             self._disputed = []
         # A comparison delays the commands of all members, so repeat it less and less often.
         self._recheck_at = self._runtime.loop.time() + self._recheck_delay
         self._recheck_delay = min(2 * self._recheck_delay, PAUSE)
 
-    def _warn(self, suspects: Collection[str], text: str) -> None:
-        if suspects:
+    def _warn(self, commands: Collection[str], text: str) -> None:
+        if commands:
             self._logger.warning(
                 '%s: the result of %s was not the same on all nodes. %s The command is not '
                 'deterministic, or was edited since it was first applied. A reworded result is '
                 'harmless; put any other edit behind a flag in `changes`. See "Rules for command '
                 'handlers" in the manual',
                 self._runtime.state.id,
-                ', '.join(map(repr, suspects)),
+                ', '.join(map(repr, commands)),
                 text,
             )
 
@@ -347,7 +347,8 @@ class Divergence(Component):
         expected = [
             each for url in verification.agreeing for each in reports[url].digests[index].outcomes
         ]
-        # If this node is far behind, the majority has dropped these intervals, and the log counts.
+        # If this node is far behind, the majority no longer has the disputed intervals. Then the
+        # checksums in the log are the proof that this node had other outcomes.
         is_known_wrong = self._applier.is_suspect or any(
             not any(map(each.has_range_of, expected)) for each in disputed
         )
@@ -416,6 +417,7 @@ class Divergence(Component):
 
 
 def _has_lost(report: MemberReport) -> bool:
+    """Return whether a member's state may lack a write; see `MemberReport.keeps_log`."""
     if report.keeps_log is not None:
         return report.keeps_log
     return any(problem.kind == LOST_COMMAND for problem in report.problems)

@@ -98,12 +98,12 @@ class SnapshotProposals:
             await sleep(self._interval)
             if state.leader != state.id:
                 await sleep(self._interval)
-            is_served = state.leader != state.id and self._agreed.tried != tried
+            was_tried_by_other = state.leader != state.id and self._agreed.tried != tried
             is_replaying = self._runtime.applier.applied_index < self._runtime.recovered_index
             if is_replaying:
                 continue
             self._agreed.log_doubt()
-            if self._is_due and self._may_propose and not is_served:
+            if self._is_due and self._may_propose and not was_tried_by_other:
                 with suppress(ConsensualError):  # try again after the next interval
                     await self._propose()
 

@@ -126,8 +126,8 @@ class Verifier(Component):
         """Compare the states of all members. Also return their reports."""
         self._applier.machine.check_snapshot_support()
         # Collecting the reports once can take two election timeouts.
-        pause = 2 * self._runtime.settings.election_timeout
-        deadline = self._runtime.loop.time() + timeout - pause
+        collection_time = 2 * self._runtime.settings.election_timeout
+        deadline = self._runtime.loop.time() + timeout - collection_time
         number = self._runtime.random.getrandbits(62)
         self._indexes[number] = None
         try:
@@ -161,14 +161,14 @@ class Verifier(Component):
     async def _collect(self, index: int, deadline: float) -> dict[URL, MemberReport]:
         """Return the reports of all members, once they have the digest or cannot have it."""
         loop = self._runtime.loop
-        replied = dict[URL, MemberReport]()
+        final = dict[URL, MemberReport]()
         silence_deadline = min(loop.time() + PATIENCE, deadline)
         while True:
             reports = await self._reports.collect()
-            replied |= {url: it for url, it in reports.items() if _has_replied(it, index)}
-            reports = {url: replied.get(url, report) for url, report in reports.items()}
+            final |= {url: it for url, it in reports.items() if _is_final(it, index)}
+            reports = {url: final.get(url, report) for url, report in reports.items()}
             done = {
-                *replied,
+                *final,
                 *(url for url in self._replicas & reports.keys() if reports[url].error),
             }
             waiting = [report for url, report in reports.items() if url not in done]
@@ -179,7 +179,7 @@ class Verifier(Component):
             self._runtime.raise_if_stopped()
 
 
-def _has_replied(report: MemberReport, index: int) -> bool:
+def _is_final(report: MemberReport, index: int) -> bool:
     """Return whether a member has the digest of the state at that index, or will never have it."""
     digest = report.digests.get(index)
     if digest is None:

@@ -254,7 +254,8 @@ class ClientSessions:
         except Exception as error:
             if isinstance(error, ClusterError | NodeStopped):
                 raise
-        # The condition may have read old state: one without an account that was just opened.
+        # The condition may have read old state, and raised because an account that was just
+        # opened is missing there. So catch up, and let only a second error count.
         await self.begin_read(timeout)
         return await wait()
 

@@ -9,6 +9,8 @@ command until it knows a commit of the leader's term. If all members then report
 flag, it also waits for the activation.
 """
 
+from typing import NamedTuple
+
 from consensual._host.logs import describe_error
 from consensual._host.scheduling import Timer
 from consensual._host.signals import is_from_signal_handler
@@ -53,6 +55,17 @@ def refusal_of(action: str, error: BaseException) -> ConsensualError:
     return refusal
 
 
+class Unchanged(NamedTuple):
+    """The names of the commands whose parameters `CommandCheck.fit` leaves as they are.
+
+    always: with any parameters.
+    if_complete: if the parameters have all their defaults. This includes `always`.
+    """
+
+    always: frozenset[str]
+    if_complete: frozenset[str]
+
+
 class CommandCheck(Component):
     """Adapts commands to the active version, or rejects them, from a node's start to its stop.
 
@@ -64,9 +77,9 @@ class CommandCheck(Component):
         self._reports = reports
         self._handlers = runtime.applier.handlers
         self._configuration: ConfigurationEntry | None = None  # for which `_unchanged` holds
-        self._unchanged = frozenset[str](), frozenset[str]()
+        self._unchanged = Unchanged(frozenset(), frozenset())
         self.is_starting = True
-        self._start_rounds: int | None = None  # `rounds` when the wait for an activation began
+        self._waits_since: int | None = None  # `collections` when the wait for an activation began
         self._start_timer = Timer(runtime.loop, self._end_start)
 
     def before_step(self) -> None:
@@ -79,8 +92,8 @@ class CommandCheck(Component):
         if not self._may_activate():
             self._end_start()
             return
-        if self._start_rounds is None:
-            self._start_rounds = self.rounds
+        if self._waits_since is None:
+            self._waits_since = self.collections
             self._start_timer.set(runtime.loop.time() + START_WAIT)
         self.request_reports()
 
@@ -91,8 +104,8 @@ class CommandCheck(Component):
         own = MemberProgram(settings.program, is_held=settings.is_held)
         if choose_version(active, [own], None) is None:
             return False
-        has_reports = self._start_rounds is not None and self.rounds > self._start_rounds
-        return not has_reports or self.is_coming()
+        has_reports = self._waits_since is not None and self.collections > self._waits_since
+        return not has_reports or self.is_activation_due()
 
     def _end_start(self) -> None:
         self.is_starting = False
@@ -109,8 +122,8 @@ class CommandCheck(Component):
         self._start_timer.set(None)
 
     @property
-    def unchanged(self) -> tuple[frozenset[str], frozenset[str]]:
-        """The commands that `fit` leaves as they are: always, and if they have all defaults.
+    def unchanged(self) -> Unchanged:
+        """The commands that need no `fit`.
 
         There are none while `is_starting`, so that the fast path need not test that.
         """
@@ -121,20 +134,21 @@ class CommandCheck(Component):
             self._configuration = committed
             names = self._find_unchanged(committed.change.program) if committed.index else ()
             plain = (name for name in names if self._handlers[name].complete is None)
-            self._unchanged = frozenset(plain), frozenset(names)
+            self._unchanged = Unchanged(frozenset(plain), frozenset(names))
         return self._unchanged
 
-    def _find_unchanged(self, used: Program | None) -> list[str]:
+    def _find_unchanged(self, active: Program | None) -> list[str]:
+        """Return the commands that the active version has, with all their parameters."""
         own = self._runtime.settings.program
-        release = 1 if used is None else used.release
+        release = 1 if active is None else active.release
         names = [name for name, each in self._handlers.items() if each.release <= release]
-        if used is None or own is None:
+        if active is None or own is None:
             return names
         # A schema describes only the user's commands, so a built-in command is never among these.
-        active = compatibility.commands_of(used.shape)
-        inactive = compatibility.commands_of(own.shape) - active
-        shape = compatibility.keep_commands(own.shape, active)
-        has_all_types = has_all(used, Program(used.release, shape, used.changes))
+        active_commands = compatibility.commands_of(active.shape)
+        inactive = compatibility.commands_of(own.shape) - active_commands
+        shape = compatibility.keep_commands(own.shape, active_commands)
+        has_all_types = has_all(active, Program(active.release, shape, active.changes))
         return [
             name
             for name in names
@@ -144,8 +158,8 @@ class CommandCheck(Component):
     @property
     def has_batches(self) -> bool:
         """Whether all members understand batches; see `core.command_batches`."""
-        used = self._runtime.state.committed_configuration.change.program
-        return protocol_version_of(used) >= 2
+        active = self._runtime.state.committed_configuration.change.program
+        return protocol_version_of(active) >= 2
 
     def fit(self, action: str, text: str) -> str:
         """Return `text`, the parameters as JSON, in a form that all members understand.
@@ -154,31 +168,31 @@ class CommandCheck(Component):
         Raises `TooLarge`, and whatever the handler's options raise; see `refusal_of`.
         """
         committed = self._runtime.state.committed_configuration
-        used = committed.change.program
+        active = committed.change.program
         handler = self._handlers.get(action)
         if handler is None:
             return text
-        if used is not None and handler.complete is not None:
+        if active is not None and handler.complete is not None:
             text = handler.complete(text)  # adds the defaults, or each node would compute its own
             if (size := len(text.encode())) > max(COMPLETED_LIMIT, handler.size_limit):
                 raise TooLarge(
                     f'parameters of {action!r} are too large: {size} bytes with their defaults, '
                     f'and the limit is {COMPLETED_LIMIT}; split the command'
                 )
-        elif used is None and handler.unversioned is not None:
+        elif active is None and handler.unversioned is not None:
             text = handler.unversioned(text)
-        if action in self.unchanged[1]:
+        if action in self.unchanged.if_complete:
             return text
-        if not committed.index or used is None or handler.release > used.release:
+        if not committed.index or active is None or handler.release > active.release:
             raise NotInUse(f'consensual {handler.release}')
         if handler.narrow is None:
             raise NotInUse(f'the command {action!r}')
-        return handler.narrow(text, used.shape)
+        return handler.narrow(text, active.shape)
 
     @property
-    def rounds(self) -> int:
+    def collections(self) -> int:
         """How many times this node has collected the members' reports; for `is_certain`."""
-        return self._reports.rounds
+        return self._reports.collections
 
     def request_reports(self) -> None:
         """Have the members' reports collected, because a call waits for `is_certain`."""
@@ -191,36 +205,40 @@ class CommandCheck(Component):
 
         After a start, it does not know yet what the leader has committed meanwhile.
 
-        since: `rounds` when the call arrived.
+        since: `collections` when `fit` first refused the call.
         """
         state = self._runtime.state
         leader = self._runtime.find_leader()
-        if self._reports.rounds <= since or leader is None or leader not in self._reports.latest:
+        if (
+            self._reports.collections <= since
+            or leader is None
+            or leader not in self._reports.latest
+        ):
             return False
         if not self._runtime.has_current_commit:  # then even the leader's commit index may be old
             return False
         report = self._reports.latest[leader]
         return not report.error and state.commit_index >= report.status['commit_index']
 
-    def is_coming(self) -> bool:
+    def is_activation_due(self) -> bool:
         """Return whether the leader is about to activate more of the application's version.
 
         All members must have it, none with `hold`. A new protocol version does not count: it can
         take a day.
         """
-        used = self._runtime.state.committed_configuration.change.program
+        active = self._runtime.state.committed_configuration.change.program
         reports = [
             MemberProgram(report.program, is_held=report.is_held)
             for report in self._reports.latest.values()
         ]
-        return choose_version(used, reports, None) is not None
+        return choose_version(active, reports, None) is not None
 
     def explain(self, action: str, missing: NotInUse) -> NotInUse:
         """Return the error for the caller, which names the members that lack something."""
         own = self._runtime.settings.program or Program()
-        used = self._runtime.state.committed_configuration.change.program
+        active = self._runtime.state.committed_configuration.change.program
         needed = Program(
-            max(self._handlers[action].release, 2 if used is None else used.release),
+            max(self._handlers[action].release, 2 if active is None else active.release),
             compatibility.keep_commands(own.shape, [action]),
             own.changes,
         )

@@ -71,10 +71,10 @@ class CommandSender(LeaderRequests[AnyCommandCall]):
         super().__init__(runtime)
         self._check = check
         self._workload = runtime.workload
-        self._is_proposing = False
+        self._is_proposing = False  # a remote leader has not replied to the last proposal yet
         self._probe_timer = Timer(runtime.loop, runtime.schedule)
 
-    def _check_log(self, leader: Member) -> None:
+    def _update_is_log_full(self, leader: Member) -> None:
         """Update `Workload.is_log_full`. While it holds, ask a remote leader once a heartbeat."""
         state = self._runtime.state
         if isinstance(state.role, Leader):
@@ -109,8 +109,8 @@ class CommandSender(LeaderRequests[AnyCommandCall]):
             return self._check.fit(action, text)
         except NotInUse as missing:
             if call.unfit_since is None:
-                call.unfit_since = self._check.rounds
-            elif self._check.is_certain(call.unfit_since) and not self._check.is_coming():
+                call.unfit_since = self._check.collections
+            elif self._check.is_certain(call.unfit_since) and not self._check.is_activation_due():
                 return self._check.explain(action, missing)
             self._check.request_reports()
             return None
@@ -194,11 +194,13 @@ class CommandRequests(CommandSender[PendingCommand]):
         self._awaiting_session: OrderedDict[PendingCommand, None] = OrderedDict()
         self._pending: dict[Key | None, PendingCommand] = {}
         self._duplicates: dict[Key | None, list[PendingCommand]] = {}
-        self._pending_size = self._waiting_size = 0
-        self._led_since = -inf  # an outage says nothing about how long a command needs
+        self._pending_size = self._waiting_size = 0  # bytes of `_pending`, and of all calls
+        # Since when the present leader is known. `_find_delay` counts no earlier waiting, because
+        # an outage says nothing about how long a command needs.
+        self._led_since = -inf
         self._is_draining = False  # `_work` has reached `WINDOW`, and is still above half of it
         self._work = 0.0  # the costs of `_pending` and `_abandoned`
-        # Commands that are in the log without a caller: its last index by then, and their cost.
+        # For each sent command whose caller has left: the log's last index by then, and the cost.
         self._abandoned: deque[tuple[int, float]] = deque()
         self._unsent: deque[PendingCommand] = deque()
         self._withheld: list[tuple[PendingCommand, Outcome]] = []  # see `Applier.is_suspect`
@@ -289,16 +291,18 @@ class CommandRequests(CommandSender[PendingCommand]):
         if not self._runtime.state.is_open:  # the cluster is still being bootstrapped
             return
         if self._backlog:
-            self._check_log(leader)
+            self._update_is_log_full(leader)
             self._admit_backlog()
         if self._awaiting_session and not self._is_session_requested:
             self._is_session_requested = True
             payload = OpenSession(self._session_request_id)
-            self._request(leader, lambda route: Propose(route, [payload]), self._handle_opening)
+            self._request(
+                leader, lambda route: Propose(route, [payload]), self._handle_session_reply
+            )
         if self._unsent and not self._is_proposing:
             self._propose(leader)
 
-    def _handle_opening(self, reply: Reply | None) -> None:
+    def _handle_session_reply(self, reply: Reply | None) -> None:
         if not isinstance(reply, Accepted):
             self._is_session_requested = False
             self._retry_later()
@@ -310,7 +314,7 @@ class CommandRequests(CommandSender[PendingCommand]):
         may be pending already, as the client may send it twice.
         """
         # Most commands need no `_fit`. Look up which ones only once, and not for each command.
-        as_they_are, if_complete = self._check.unchanged
+        always, if_complete = self._check.unchanged
         unfit: list[PendingCommand] = []
         # All nodes drop the outcomes of commands below the lowest pending one.
         while self._lowest < self._next_sequence and (
@@ -322,7 +326,7 @@ class CommandRequests(CommandSender[PendingCommand]):
         costs = self._workload.costs
         now = self._workload.clock()
         for call in self._take_from_backlog(self._find_delay(now)):
-            fits = call.action in as_they_are or (call.is_complete and call.action in if_complete)
+            fits = call.action in always or (call.is_complete and call.action in if_complete)
             text = call.text if fits else self._fit_call(call)
             if text is None:
                 unfit.append(call)
@@ -358,7 +362,8 @@ class CommandRequests(CommandSender[PendingCommand]):
     def _put_back(self, calls: list[PendingCommand]) -> None:
         """Keep calls that cannot be sent yet. During a start, their session is opened meanwhile.
 
-        The leader reports the commit of that entry at once, and not with its next heartbeat.
+        That also shortens the start, which waits for a commit: the leader reports that of the
+        session at once, and not with its next heartbeat.
         """
         if self._check.is_starting and self._session is None:
             self._awaiting_session.update((call, None) for call in calls if call.key is None)
@@ -366,12 +371,12 @@ class CommandRequests(CommandSender[PendingCommand]):
         self._backlog.put_back(calls)
 
     def _take_from_backlog(self, delay: float) -> Iterable[PendingCommand]:
-        if calls := self._backlog.take_all(partial(self._all_fit, delay)):
+        if calls := self._backlog.take_all(partial(self._can_admit_all, delay)):
             return calls
         needed_time = partial(self._find_needed_time, delay)
         return self._backlog.take(self._has_room, self._has_reserve, needed_time)
 
-    def _all_fit(self, delay: float, calls: Collection[PendingCommand]) -> bool:
+    def _can_admit_all(self, delay: float, calls: Collection[PendingCommand]) -> bool:
         """Return whether there is certainly room and time for all these calls."""
         settings = self._runtime.settings
         costs = self._workload.costs

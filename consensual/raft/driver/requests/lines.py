@@ -25,7 +25,9 @@ from consensual.raft.driver.apply.entries import AppliedCommands
 from consensual.raft.handlers import CommandHandler
 
 MAX_ABSENT = 16
-"""The log adds no place to a line in which so many have no call. They may all have given up."""
+"""Places without a call on this node, from which on the log adds no more to their line.
+
+Their processes may all have given up, and each one would waste a turn."""
 
 MAX_IDLE_LINES = 256
 """Number of lines that are kept without a call, for processes that work and then come back."""
@@ -34,7 +36,8 @@ OVERTAKEN_TURNS = 5
 """For the time of so many turns, a line that is being overtaken wakes nobody."""
 
 LineKey = tuple[str, str]
-"""The first command with a condition, and a digest of what that reads of the parameters."""
+"""The name of the first command that shares a condition, and a digest of the parameters that the
+condition reads."""
 
 
 class Line:
@@ -45,8 +48,8 @@ class Line:
 
     def __init__(self, turn_time: float) -> None:
         self._turn_time = turn_time
-        # Sessions; (session, future) for a further call of one, or a call without one. The next two
-        # have only keys of this one.
+        # A place is named by its session. It is (session, future) for a further call of that
+        # session, or for a call without one. Each key of `_calls` and `_turns` is in `_places`.
         self._places: OrderedDict[Hashable, None] = OrderedDict()
         self._calls: dict[Hashable, Future[str]] = {}  # those that wait here, until they are woken
         self._turns: dict[Hashable, float] = {}  # when each ends, the earliest first

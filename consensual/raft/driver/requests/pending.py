@@ -41,7 +41,7 @@ class PendingCommand(LeaderCall):
     payload: the content of its log entry; None until the command has a sequence number.
     key: identifies the payload; None while `payload` is None.
     is_proposed: it was sent to a leader, so it may have been applied.
-    unfit_since: `CommandCheck.rounds` when this node first found that not all members may
+    unfit_since: `CommandCheck.collections` when this node first found that not all members may
         understand the command; None if it has not found that.
     """
 
@@ -77,10 +77,12 @@ class PendingRound(LeaderCall):
     count: the commands from this position on are not sent.
     refusal: why not; None if all are sent.
     is_own: this node numbers the commands, not a client.
-    session, first, lowest: the numbers of the first command; see `Command`. No session is 0.
+    session, first, lowest: the numbers of the first command; see `Command`. `session` is 0 until
+        the round has one.
     withheld: outcomes that follow those in `round`, and may be wrong; see `Applier.is_suspect`.
     sent: the commands before this position are with the present leader.
     proposed: those before this position were sent to any leader.
+    unfit_since: see `PendingCommand`.
     """
 
     owner: 'Owner[PendingRound]'

@@ -97,14 +97,14 @@ class RoundRequests(CommandSender[PendingRound]):
     def _send(self, leader: Member) -> None:
         if not self._runtime.state.is_open:  # the cluster is still being bootstrapped
             return
-        self._check_log(leader)
+        self._update_is_log_full(leader)
         for call in list(self._calls):
             if self._is_proposing:
                 return
             if not call.is_proposed and not self._admits(call):
                 continue
             is_due = call.sent <= call.position < call.count and not call.future.done()
-            if is_due and (call.session or not call.is_own or self._number(call)):
+            if is_due and (call.session or not call.is_own or self._assign_numbers(call)):
                 self._propose(leader, call)
 
     def _admits(self, call: PendingRound) -> bool:
@@ -112,7 +112,7 @@ class RoundRequests(CommandSender[PendingRound]):
         is_in_time = self._calls.remaining_time(call) > 2 * self._workload.delay
         return is_in_time and not self._workload.is_log_full
 
-    def _number(self, call: PendingRound) -> bool:
+    def _assign_numbers(self, call: PendingRound) -> bool:
         """Give the commands numbers in this node's session. Return False if it has none yet."""
         if session := self._session:
             call.session = session
@@ -135,7 +135,7 @@ class RoundRequests(CommandSender[PendingRound]):
         return 0 if future.exception() else future.result()
 
     def _end_opening(self, future: 'Future[Any]') -> None:
-        future.exception()  # read it, or asyncio would log it; `_number` tries again
+        future.exception()  # read it, or asyncio would log it; `_assign_numbers` tries again
         if self._calls:
             self._runtime.schedule()
 
@@ -164,8 +164,8 @@ class RoundRequests(CommandSender[PendingRound]):
 
     def _fit_commands(self, call: PendingRound) -> Iterator[Command]:
         """Yield the remaining commands, up to one that not all members understand."""
-        as_they_are, if_complete = self._check.unchanged
-        unchanged = if_complete if call.round.is_complete else as_they_are
+        always, if_complete = self._check.unchanged
+        unchanged = if_complete if call.round.is_complete else always
         actions = call.round.actions
         texts = call.round.texts
         start = call.position
@@ -200,22 +200,22 @@ class RoundRequests(CommandSender[PendingRound]):
                 break
             found.append(outcome)
         call.withheld += found
-        self._release(call)
+        self._release_withheld(call)
         return found
 
-    def _release(self, call: PendingRound) -> None:
+    def _release_withheld(self, call: PendingRound) -> None:
         if call.withheld and not self._runtime.applier.is_suspect:
             call.round.outcomes += call.withheld
             call.withheld = []
             if call.position == call.count:
                 self._end(call, call.refusal)
-            elif call.position >= call.sent:  # the rest did not fit
+            elif call.position >= call.sent:  # `_fit_commands` has held back the rest
                 self._runtime.schedule()
 
     def index_advanced(self) -> None:
         """Pass on the outcomes that were withheld, once the state is known to be right."""
         for call in [*self._calls] if self._calls else ():
-            self._release(call)
+            self._release_withheld(call)
 
     def command_rejected(self, command: Command, reason: Rejection) -> None:
         """Send the rest of an own round in a new session. That of a client gets `SessionLost`."""

@@ -86,7 +86,8 @@ class _Watch:
     calls: for the future of each call, the `digest` of the result that it knows, its timeout,
         and when it began.
     asking: the calls that only ask for the present result, with their sessions.
-    line: decides when the other calls are woken; None unless the function is a condition.
+    exemptions: the `unless` of each call that has one.
+    line: decides when the waiting calls are woken; None unless the function is a condition.
     cost: the seconds of a recent run.
     """
 
@@ -161,16 +162,20 @@ class Watches(Component):
         self._conditions = _Lane(QUICK_BURST)
         self._slow = _Lane(SLOW_BURST)
         self._lanes = self._conditions, self._queries, self._slow
-        self._asked: OrderedDict[_Watch, None] = OrderedDict()  # they run at once, as queries do
-        # Those of slow watches, by the hashes of their keys: a watch ends with each new result.
-        self._costs: OrderedDict[int, float] = OrderedDict()
+        # Watches with a call that asks for the present result. They run even if their lane rests.
+        self._asked: OrderedDict[_Watch, None] = OrderedDict()
+        # A watch ends with each new result. Its cost is kept, by the hash of its key, so that the
+        # next one for the same function starts in the slow lane.
+        self._slow_costs: OrderedDict[int, float] = OrderedDict()
         # The loop's clock keeps a simulation independent of real time. But that of uvloop counts
         # only whole milliseconds.
         is_uvloop = type(runtime.loop).__module__.startswith('uvloop')
         self._clock = perf_counter if is_uvloop else runtime.loop.time
         handlers = self._applier.handlers
         self._lines = Lines(handlers, min(max(MIN_TURN, runtime.settings.heartbeat), MAX_TURN))
-        self._renewals = {  # they change nothing that a function can read, unless they are a user's
+        # These built-in commands change nothing that a function can read. A user's command with
+        # the same name may.
+        self._invisible_commands = {
             name
             for name in (OPEN_LEASE, RENEW_LEASES)
             if name in handlers and handlers[name].release == LEASES
@@ -179,7 +184,7 @@ class Watches(Component):
         self._refused_at = -inf
         self._is_scheduled = self._is_watched = False
         self._leaderless_since: float | None = None
-        self._checked_at = -1  # `Applier.applied_count` at the last `_check_contact`
+        self._checked_count = -1  # `Applier.applied_count` at the last `_check_contact`
         self._awaits_reply = False  # to the request of the last `_check_contact`
         self._is_unheard = False  # the request before that has got no reply, either
         self._rest_timer = Timer(runtime.loop, self._schedule)
@@ -253,7 +258,7 @@ class Watches(Component):
                 self._places.free(kind, size)
 
     def _refuse(self, kind: WaitKind) -> TooManyWaiting:
-        if kind != 'extra':  # which queues at its caller, so nothing has failed
+        if kind != 'extra':  # an extra call queues at its caller, so nothing has failed
             self._refusals += 1
             self._refused_at = self._runtime.loop.time()
         where = f'on {self._runtime.address.id}, which is the limit'
@@ -267,7 +272,7 @@ class Watches(Component):
         )
 
     def _add(self, key: Hashable, read: Read, line: Line | None) -> _Watch:
-        watch = self._watches[key] = _Watch(key, read, line, self._costs.pop(hash(key), 0.0))
+        watch = self._watches[key] = _Watch(key, read, line, self._slow_costs.pop(hash(key), 0.0))
         lane = self._lane_of(watch)
         if not lane.watches:
             lane.is_stale = False
@@ -281,9 +286,9 @@ class Watches(Component):
         if watch.line is not None:
             self._lines.close(watch.key)
         if watch.cost > QUICK:
-            self._costs[hash(watch.key)] = watch.cost
-            if len(self._costs) > LIMIT:
-                self._costs.popitem(last=False)
+            self._slow_costs[hash(watch.key)] = watch.cost
+            if len(self._slow_costs) > LIMIT:
+                self._slow_costs.popitem(last=False)
 
     def _lane_of(self, watch: _Watch) -> _Lane:
         if watch.cost > QUICK:
@@ -338,7 +343,7 @@ class Watches(Component):
     def commands_applied(self, _: int, applied: AppliedCommands) -> None:
         """Run the functions again, unless only leases were renewed."""
         self._lines.record(applied, self._runtime.loop.time())
-        if self._count and not self._renewals.issuperset(applied.actions):
+        if self._count and not self._invisible_commands.issuperset(applied.actions):
             self._handle_change()
 
     def configuration_applied(self, *_: object) -> None:
@@ -440,7 +445,7 @@ class Watches(Component):
         """Send the leader a request if nothing was applied since the last check."""
         runtime = self._runtime
         count = self._applier.applied_count
-        is_quiet, self._checked_at = self._count > 0 and count == self._checked_at, count
+        is_quiet, self._checked_count = self._count > 0 and count == self._checked_count, count
         self._is_unheard = is_quiet and self._awaits_reply
         leader = runtime.find_leader()
         self._awaits_reply = False
