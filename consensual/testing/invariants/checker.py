@@ -62,7 +62,7 @@ MOST_VIOLATIONS = 5
 class InvariantViolation(msgspec.Struct, frozen=True):
     """Violation of an invariant.
 
-    invariant: the name of the invariant. `docs/guides/simulation.md` lists them.
+    invariant: the name of the invariant. `docs/reference/invariants.md` lists them.
     at: when the violation was detected, in seconds of virtual time.
     text: the node's name, and what happened.
     """
