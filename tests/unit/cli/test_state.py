@@ -12,6 +12,7 @@ import pytest_asyncio
 from consensual import command, context
 from consensual.collections import Counter
 from consensual.storage.backup import write_backup
+from consensual.testing.free_ports import free_url
 from tests.unit.cli.served_cluster import cluster_served, consensual, run
 from tests.unit.http.serving import Guarded
 from tests.unit.objects.clusters import one_node
@@ -138,3 +139,8 @@ async def test_compressed_backup_or_directory_is_named_as_such(backup, capsys):
     assert ('with gzip' in error, 'storage discard' in error) == (True, False)
     assert run('state', '--backup', backup.parent) == 2
     assert 'is a directory' in capsys.readouterr().err
+
+
+async def test_backup_together_with_a_node_is_refused(tmp_path, capsys):
+    assert await consensual('state', '--backup', tmp_path / 'backup.db', '--node', free_url()) == 2
+    assert 'either --backup or --node' in capsys.readouterr().err

@@ -167,6 +167,18 @@ async def test_leader_does_not_hand_over_to_a_voter_that_stops_with_it():
         assert max(terms) == term
 
 
+def test_stop_proposes_no_further_snapshot_if_only_markers_are_unapplied():
+    with running(bank()) as simulation:
+        leader, follower = simulation.leader, follower_of(simulation)
+        call(simulation, 'pay')
+        before = leader.disk.contents.snapshot
+        simulation.run_until(lambda: leader.disk.contents.snapshot is not before)
+        last_index = leader.status.last_index
+        assert follower.status.applied_index < follower.status.last_index
+        follower.stop().result()
+        assert leader.status.last_index == last_index
+
+
 def test_voter_that_stops_takes_its_digest_back():
     with running(bank()) as simulation:
         slow, stopping = (node for node in simulation if node is not simulation.leader)
