@@ -105,7 +105,7 @@ def _pointing_to_from_url(initialise: Callable[_P, None]) -> Callable[_P, None]:
 
 @with_old_names
 class Node:
-    """One replica of the state machine: a member of a cluster, or a node that can become one.
+    """One copy of the state machine: a member of a cluster, or a node that can become one.
 
         sender = http.Sender(url)
         node = Node.from_url(url, sender=sender, peers=urls, processors={'count': len})

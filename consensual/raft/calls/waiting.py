@@ -31,7 +31,7 @@ CONDITIONAL = '?'
 """Follows the name of a command in the name of its conditional form."""
 
 HOLDS, HOLDS_FOR_OTHERS = 'true', 'null'
-"""Results of a condition, beside 'false'. With the second, other processes have their turn."""
+"""Results of a condition, beside 'false'. The second: it holds, but other processes come first."""
 
 LIMIT = 100_000
 """Maximum number of calls that wait for conditions on one node or client."""
@@ -271,7 +271,7 @@ class Conditions:
         attempt_time: seconds for one attempt, instead of the default.
         family: like `group`, for `when` alone. Default: `group`.
         """
-        _check_patience(timeout)
+        _check_wait_timeout(timeout)
         if self._count >= LIMIT:
             raise TooManyWaiting(
                 f'{action!r} was not applied: {LIMIT} calls wait here, which is the limit'
@@ -313,7 +313,9 @@ class Conditions:
         loop = get_running_loop()
         if line is None or line.loop is not loop or line.left_at + STREAK_TIME < loop.time():
             line = _LocalLine()
-        if timeout is not None:  # in an outage, it can interrupt a check, but not a command
+        # A call with a timeout checks first: in an outage, the timeout can interrupt a check, but
+        # not a command.
+        if timeout is not None:
             line.trusted_until = -inf
         self._lines[key] = line
         return line
@@ -452,7 +454,7 @@ class Conditions:
         self._quiet_until = now + 2 * (max(self._timeout, call.attempt_time) + RETRY_DELAY)
 
 
-def _check_patience(timeout: Any) -> None:
+def _check_wait_timeout(timeout: Any) -> None:
     if timeout is not None and not (isinstance(timeout, int | float) and 0 <= timeout < inf):
         raise InvalidParameters(
             f'invalid timeout {timeout!r}: pass seconds, 0 for one attempt, or None for no limit'
