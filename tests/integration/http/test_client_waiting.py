@@ -16,8 +16,8 @@ from consensual import (
 )
 from consensual.testing.free_ports import free_url
 from tests.support.waiting import until
-from tests.unit.collections.test_parts import Mail, Shared, take_one
-from tests.unit.objects.test_waiting import Shelf, by_role, collect
+from tests.unit.collections.shared_parts import Mail, Shared, take_one
+from tests.unit.objects.shelf import Shelf, by_role, collect
 
 pytestmark = pytest.mark.asyncio
 

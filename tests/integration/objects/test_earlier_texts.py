@@ -10,7 +10,7 @@ from typing import Any
 from hypothesis import Phase, given, seed, settings
 
 from tests.integration.objects import transcripts
-from tests.integration.objects.test_drawn_types import AWKWARD, LEAVES, ROOT, cases_of, drawing
+from tests.integration.objects.drawn_cases import AWKWARD, LEAVES, ROOT, cases_of, drawing
 from tests.integration.releases.history import check_out
 
 

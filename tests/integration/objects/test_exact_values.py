@@ -20,8 +20,8 @@ from consensual.objects.codec.exact_types import ExactTypes, encode_with_dumps
 from consensual.objects.codec.forms import encode
 from consensual.objects.codec.rules import CURRENT
 from consensual.testing.free_ports import free_url
+from tests.integration.objects.drawn_cases import AWKWARD, LEAVES, Kind, cases_of, drawing
 from tests.integration.objects.drawn_types import evaluate
-from tests.integration.objects.test_drawn_types import AWKWARD, LEAVES, Kind, cases_of, drawing
 from tests.unit.objects.holders import Replica, check_all_ways, exactly, make_holder
 
 CONVERTED = {'Priced()', '(1.5, 2)', 'Pair(1)', '0', 'SparseSet(note="a")'}

@@ -9,7 +9,7 @@ import pytest
 
 from consensual.objects import command
 from tests.unit.objects.clusters import one_node
-from tests.unit.objects.test_machine import apply, started
+from tests.unit.objects.machines import apply, started
 
 
 def test_pydantic_dataclass_can_be_the_state() -> None:

@@ -11,7 +11,7 @@ from consensual.cli.rest_client import RestClient
 from consensual.storage.backup import read_backup
 from tests.integration.processes.cluster import Process, free_urls, local_cluster, wait_until
 from tests.integration.processes.program import killed_at_the_end
-from tests.integration.processes.test_serving import (
+from tests.integration.processes.serve_status import (
     has_logged,
     run_serve,
     status_of,
@@ -19,7 +19,7 @@ from tests.integration.processes.test_serving import (
     wait_until_voter,
 )
 from tests.unit.cli.served_cluster import consensual
-from tests.unit.http.test_backups import restored
+from tests.unit.http.restoring import restored
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

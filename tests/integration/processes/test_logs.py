@@ -11,7 +11,7 @@ from consensual.http import Client
 from consensual.testing.free_ports import free_url
 from tests.integration.processes.cluster import Process
 from tests.integration.processes.program import killed_at_the_end
-from tests.integration.processes.test_serving import wait_until_leader
+from tests.integration.processes.serve_status import wait_until_leader
 
 FORGED = '\n2026-01-01 00:00:00,000 INFO forged \x1b[2J'
 REFUSED = 20

@@ -1,11 +1,8 @@
 """`consensual serve`: creating and joining a cluster, addresses, tokens and TLS."""
 
 import asyncio
-import subprocess
-import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trustme
@@ -23,61 +20,23 @@ from consensual.testing.free_ports import free_url
 from consensual.tls import client_context
 from tests.integration.processes.cluster import Process, free_urls, wait_until
 from tests.integration.processes.program import Program, killed_at_the_end
+from tests.integration.processes.serve_status import (
+    has_logged,
+    run_serve,
+    status_of,
+    wait_until_leader,
+    wait_until_voter,
+)
 from tests.unit.objects.stock import Stock
 
 CLIENT_TOKEN = 'swordfish'  # noqa: S105 - only for these tests
-TIMEOUT = 40
-"""Seconds that `consensual serve` may take to fail."""
 
 pytestmark = pytest.mark.more
-
-
-async def status_of(url: URL, **settings: Any) -> Any:
-    async with RestClient([url], **settings) as client:
-        return await client.ask('GET', '/status')
-
-
-async def wait_until_leader(url: URL, **settings: Any) -> None:
-    """Wait until the node is the leader."""
-
-    async def is_leader() -> bool:
-        return bool((await status_of(url, **settings))['role'] == 'leader')
-
-    await wait_until(is_leader)
-
-
-async def wait_until_voter(url: URL, **settings: Any) -> None:
-    """Wait until the node is a voter, and the membership change is complete.
-
-    Until then, the cluster also needs a majority of its former voters.
-    """
-
-    async def is_voter() -> bool:
-        status = await status_of(url, **settings)
-        return url in map(URL, status['voters']) and bool(status['stable'])
-
-    await wait_until(is_voter)
-
-
-async def has_logged(process: Process, text: str) -> bool:
-    return any(text in line for line in process.log)
 
 
 def fail(_: object) -> None:
     """Stop the node, as a failed write does."""
     raise InvariantViolated('the state machine cannot go on')
-
-
-def run_serve(*arguments: object) -> tuple[int, str]:
-    """Run `consensual serve`, which must fail; return its exit status and its error text."""
-    done = subprocess.run(
-        [sys.executable, '-m', 'consensual', 'serve', *map(str, arguments)],
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
-    )
-    return done.returncode, done.stderr
 
 
 @pytest.mark.asyncio

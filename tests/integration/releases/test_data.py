@@ -4,7 +4,6 @@
 """
 
 import json
-import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,7 @@ from consensual.raft.core.message_codec import decode_request_from_msgpack
 from consensual.raft.core.messages import Refused, Reply
 from consensual.storage import SQLiteStorage
 from consensual.testing.traces.recorder import load
-from tests.integration.releases.inventory import read_releases
+from tests.integration.releases.archives import RELEASES, unpack
 from tests.integration.releases.shop import Order
 from tests.integration.releases.states import (
     digest_of_backup,
@@ -28,15 +27,9 @@ from tests.integration.releases.states import (
     open_shop,
     open_store,
 )
-from tests.integration.releases.write import archive_of, checksum_of
+from tests.integration.releases.write import checksum_of
 
-RELEASES = {number: it for number, it in read_releases().items() if 'data' in it}
 LATER = sorted(RELEASES.keys() - {0})
-
-
-def unpack(number: int, folder: Path) -> None:
-    with tarfile.open(archive_of(number)) as archive:
-        archive.extractall(folder, filter='data')
 
 
 @pytest.mark.parametrize('number', RELEASES)

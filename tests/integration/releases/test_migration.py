@@ -9,9 +9,9 @@ import pytest
 
 from consensual.collections import Queue
 from tests.integration.processes.releases import code_of
+from tests.integration.releases.archives import RELEASES, unpack
 from tests.integration.releases.shop import Shop
 from tests.integration.releases.states import open_shop
-from tests.integration.releases.test_data import RELEASES, unpack
 from tests.unit.objects.migrating import back_up, migrate, restored, start
 
 pytestmark = pytest.mark.asyncio

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.storage.programs import program
 from tests.unit.storage.sqlite_files import commands_in
-from tests.unit.storage.test_sqlite import program
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -24,8 +24,8 @@ from tests.integration.processes.releases import PRESENT, code_of
 from tests.support.browser import NEEDS_BROWSER
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
 from tests.system.browser import post
+from tests.system.browser.demo_page import open_page, text, until
 from tests.system.browser.post import BACKLOG, CONCURRENCY, CRASHED, POISON, Mail, Post
-from tests.system.browser.test_web_page import open_page, text, until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.long, *NEEDS_BROWSER]
 

@@ -2,18 +2,15 @@
 
 import asyncio
 import re
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
 import pytest
-from selenium.common import StaleElementReferenceException
 from selenium.webdriver import Chrome
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
-from yarl import URL
 
 from consensual import Cluster, command
 from consensual.cli.cluster_status import fetch_cluster
@@ -37,6 +34,7 @@ from tests.support.browser import (
     set_screen,
 )
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.system.browser.demo_page import open_page, text, until
 from tests.system.network import namespaces
 
 pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]
@@ -51,25 +49,6 @@ snapshot."""
 
 SLOW = 0.1, 0.1
 """Delays of a relay, in seconds, with which this snapshot takes about 20 s."""
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not await asyncio.to_thread(condition):  # noqa: ASYNC110 - the event is in the browser
-            await asyncio.sleep(0.02)
-
-
-def text(browser: Chrome, selector: str) -> str:
-    """Return the visible text of an element, which the page may replace at any moment."""
-    for _ in range(10):
-        with suppress(StaleElementReferenceException):
-            return browser.find_element(By.CSS_SELECTOR, selector).text
-    raise AssertionError(f'the page replaces {selector} again and again')
-
-
-async def open_page(browser: Chrome, url: URL) -> None:
-    set_screen(browser, *DESKTOP)
-    await asyncio.to_thread(browser.get, str(url))
 
 
 async def test_page_of_a_follower_shows_the_new_leader(browser: Chrome, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from consensual.raft import RELEASE
 from consensual.testing.free_ports import free_url
 from tests.support.waiting import until
 from tests.unit.cli.served_cluster import Output, cluster_served, consensual
-from tests.unit.collections.test_parts import Mail, Shared, take_one
+from tests.unit.collections.shared_parts import Mail, Shared, take_one
 from tests.unit.objects.clusters import use_protocol
 
 pytestmark = pytest.mark.asyncio

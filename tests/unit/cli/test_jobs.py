@@ -13,7 +13,7 @@ from consensual.collections import Counter, Queue, QueueSizes, listing
 from consensual.collections import queue as queue_module
 from consensual.testing.free_ports import free_url
 from tests.unit.cli.served_cluster import consensual
-from tests.unit.collections.test_listing import fail_next
+from tests.unit.collections.job_steps import fail_next
 
 pytestmark = pytest.mark.asyncio
 

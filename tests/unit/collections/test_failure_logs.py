@@ -7,9 +7,8 @@ import pytest
 from consensual import LeaseLost
 from consensual.collections import FailJob, Queue, Retry, current_delivery
 from consensual.testing import Simulation
-from tests.unit.collections.test_worker import Audited, one_node, working
-from tests.unit.collections.test_worker_outages import pause_majority
-from tests.unit.objects.test_waiting import in_virtual_time
+from tests.unit.collections.workers import Audited, one_node, pause_majority, working
+from tests.unit.objects.shelf import in_virtual_time
 
 
 @pytest.mark.parametrize('cls', [Queue[int], Audited])

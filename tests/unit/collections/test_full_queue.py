@@ -21,10 +21,11 @@ from consensual.collections import FailJob, JobStatus, Queue, Retry, current_del
 from consensual.raft import Gauge
 from consensual.testing import Simulation
 from tests.support.waiting import until
-from tests.unit.collections.test_worker import EMPTY, echo, now, working
+from tests.unit.collections.job_steps import keep_result
+from tests.unit.collections.workers import EMPTY, echo, now, working
 from tests.unit.objects.clusters import use_protocol
-from tests.unit.objects.test_quota import Stack
-from tests.unit.objects.test_waiting import in_virtual_time
+from tests.unit.objects.shelf import in_virtual_time
+from tests.unit.objects.stack import Stack
 
 QUOTA = 32_000
 SHARE = QUOTA // 8 // 2
@@ -87,17 +88,6 @@ def find_problems(node):
 
 async def give_up(_):
     raise FailJob
-
-
-async def render(size):
-    return 'x' * int(size)
-
-
-async def keep_result(queue, size, keep=600):
-    number = await queue.put(str(size), keep=keep)
-    async with working(queue, render):
-        await queue.wait(number)
-    return number
 
 
 async def find_states(queue, *numbers):

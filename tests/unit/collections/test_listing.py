@@ -1,24 +1,18 @@
 """`Queue.list_jobs` returns each job once, in pages of a bounded size."""
 
 import tracemalloc
-from contextlib import suppress
 from random import Random
 
 import pytest
 
 from consensual import command, direct
-from consensual.collections import FailJob, JobPage, Queue, Retry
+from consensual.collections import JobPage, Queue
 from consensual.collections.jobs import Job
 from consensual.collections.listing import MAX_JOBS, PAGE_SIZE
-from tests.unit.collections.test_worker import one_node
+from tests.unit.collections.job_steps import fail_next
+from tests.unit.collections.workers import one_node
 from tests.unit.objects.clusters import use_protocol
-from tests.unit.objects.test_waiting import in_virtual_time
-
-
-async def fail_next(queue, reason='no address'):
-    with suppress(FailJob):
-        async with queue.take(retry=Retry(), ttl=600):
-            raise FailJob(reason)
+from tests.unit.objects.shelf import in_virtual_time
 
 
 async def read_ids(queue, state=None, limit=100):

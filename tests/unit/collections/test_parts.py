@@ -24,29 +24,18 @@ from consensual.collections import (
     Counter,
     Dict,
     Group,
-    List,
     Queue,
     QueueSizes,
     Semaphore,
-    Set,
 )
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.schema.compatibility import activate_schema, find_missing
 from consensual.testing import Simulation, check_commands
+from tests.unit.collections.shared_parts import Mail, Shared, take_one
 from tests.unit.objects.clusters import one_node, three_nodes
-from tests.unit.objects.test_machine import started
-from tests.unit.objects.test_parts import upgrade
-from tests.unit.objects.test_waiting import in_virtual_time
-
-
-@dataclass
-class Mail:
-    to: str
-
-
-async def take_one(queue, **options):
-    async with queue.take(**options) as item:
-        return item
+from tests.unit.objects.machines import started
+from tests.unit.objects.part_upgrades import upgrade
+from tests.unit.objects.shelf import in_virtual_time
 
 
 async def fail_one(queue) -> None:
@@ -254,23 +243,6 @@ def test_member_that_joins_takes_only_its_share_of_the_keys() -> None:
 
 
 # Containers, and all parts together.
-
-
-@dataclass
-class Shared:
-    mails: Queue[Mail] = field(default_factory=Queue)
-    prices: Dict[str, Mail] = field(default_factory=Dict)
-    names: Set[str] = field(default_factory=Set)
-    log: List[int] = field(default_factory=List)
-    sent: Counter = field(default_factory=Counter)
-    permits: Semaphore = field(default_factory=lambda: Semaphore(2))
-    start: Barrier = field(default_factory=lambda: Barrier(1))
-    group: Group[str] = field(default_factory=Group)
-
-    @command
-    def send(self, mail: Mail) -> int:
-        direct(self.mails.put)(mail)
-        return direct(self.sent.add)()
 
 
 async def use_all(state: Shared) -> list:

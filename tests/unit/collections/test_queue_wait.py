@@ -8,9 +8,9 @@ import pytest
 from consensual import InvalidParameters, NodeStopped, TooManyWaiting
 from consensual.collections import JobStatus, Queue, Retry
 from tests.support.work import count_calls
-from tests.unit.collections.test_worker import cancel_itself, echo, one_node, working
+from tests.unit.collections.workers import cancel_itself, echo, one_node, working
 from tests.unit.objects.clusters import use_protocol
-from tests.unit.objects.test_waiting import in_virtual_time
+from tests.unit.objects.shelf import in_virtual_time
 
 
 @asynccontextmanager

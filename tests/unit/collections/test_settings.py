@@ -11,7 +11,7 @@ from consensual.collections import Counter, Queue
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.schema.compatibility import limit_to_protocol
 from tests.unit.objects.clusters import one_node
-from tests.unit.objects.test_waiting import in_virtual_time
+from tests.unit.objects.shelf import in_virtual_time
 
 
 @dataclass

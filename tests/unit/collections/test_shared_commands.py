@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from consensual.collections import FailJob, JobStatus, Queue
-from tests.unit.collections.test_worker import one_node, working
+from tests.unit.collections.workers import one_node, working
 from tests.unit.objects.clusters import use_protocol
-from tests.unit.objects.test_waiting import in_virtual_time
+from tests.unit.objects.shelf import in_virtual_time
 
 
 async def finish_together(results):

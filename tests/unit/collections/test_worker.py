@@ -4,16 +4,15 @@ import asyncio
 import signal
 import sys
 import threading
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import Literal
 
 import pytest
 
-from consensual import BlockingCluster, Cluster, Lease, NodeStopped, command, direct
+from consensual import BlockingCluster, NodeStopped
 from consensual.collections import (
-    Delivery,
     FailJob,
     JobStatus,
     Queue,
@@ -23,33 +22,17 @@ from consensual.collections import (
     current_delivery,
 )
 from consensual.testing import Simulation
+from tests.unit.collections.workers import (
+    EMPTY,
+    Audited,
+    cancel_itself,
+    echo,
+    now,
+    one_node,
+    working,
+)
 from tests.unit.objects.clusters import LIMIT, use_protocol
-from tests.unit.objects.test_waiting import in_virtual_time
-
-EMPTY = QueueSizes(0, 0, 0, 0)
-
-
-def one_node(state):
-    return Cluster('memory://a', peers=['memory://a'], state=state, data=None, heartbeat=10)
-
-
-def now():
-    return asyncio.get_running_loop().time()
-
-
-@asynccontextmanager
-async def working(queue, handler, **options):
-    task = asyncio.create_task(queue.work(handler, **options))
-    try:
-        yield task
-    finally:
-        task.cancel()
-        with suppress(asyncio.CancelledError):
-            await task
-
-
-async def echo(item):
-    return item
+from tests.unit.objects.shelf import in_virtual_time
 
 
 @pytest.mark.more
@@ -107,11 +90,6 @@ async def test_handler_names_the_next_attempt_or_ends_them():
 async def swallow(_):
     with suppress(asyncio.CancelledError):
         await asyncio.Event().wait()
-
-
-async def cancel_itself(_):
-    asyncio.current_task().cancel()
-    await asyncio.sleep(1)
 
 
 async def return_no_json(_):
@@ -191,21 +169,6 @@ async def test_worker_uses_the_old_commands_before_protocol_4(monkeypatch, caplo
         assert await cluster.state.wait(await cluster.state.put(1)) == JobStatus('gone')
         assert cluster.state.consensual_ledger == Queue().consensual_ledger
     assert caplog.text.count('protocol version 4') == 1
-
-
-@dataclass
-class Audited(Queue[int]):
-    calls: list[str] = field(default_factory=list)
-
-    @command(when=lambda self: self.ready)
-    def claim(self, lease: Lease) -> Delivery[int]:
-        self.calls.append('claim')
-        return direct(super().claim)(lease)
-
-    @command
-    def finish(self, lease: Lease, id: int) -> None:  # noqa: A002
-        self.calls.append('finish')
-        direct(super().finish)(lease, id)
 
 
 @in_virtual_time

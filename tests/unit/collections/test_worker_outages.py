@@ -9,17 +9,7 @@ import pytest
 from consensual import LeaseLost
 from consensual.collections import FailJob, JobStatus, Queue, QueueSizes, Retry
 from consensual.testing import Simulation
-from tests.unit.collections.test_worker import Audited, one_node, working
-
-
-def pause_majority(simulation, nodes, seconds):
-    simulation.run(1)
-    for node in nodes[1:]:
-        node.crash()
-    simulation.run(seconds)
-    for node in nodes[1:]:
-        node.restart()
-    simulation.run(20)
+from tests.unit.collections.workers import Audited, one_node, pause_majority, working
 
 
 @pytest.mark.more

@@ -11,8 +11,8 @@ import pytest
 
 from consensual.etcd.responses import base64
 from tests.system.etcd.grpc_connection import GrpcClient, outcome_of
-from tests.unit.etcd.json_api import test_etcd_api as by_json
-from tests.unit.etcd.json_api.test_etcd_api import A, B, Stores
+from tests.unit.etcd.json_api import requests as by_json
+from tests.unit.etcd.json_api.requests import A, B, Stores
 from tests.unit.etcd.served import served, served_store
 
 pytestmark = pytest.mark.asyncio

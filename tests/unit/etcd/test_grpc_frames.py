@@ -17,7 +17,7 @@ from tests.support.marks import in_virtual_time
 from tests.support.tasks import running_tasks
 from tests.unit.etcd import frames as f
 from tests.unit.etcd.frames import PREFACE, PUT, RANGE, WATCH, Requests, Wire, frame, message
-from tests.unit.etcd.json_api.test_etcd_api import Stores
+from tests.unit.etcd.json_api.requests import Stores
 from tests.unit.http.serving import Open
 
 pytestmark = in_virtual_time

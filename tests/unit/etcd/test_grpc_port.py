@@ -4,7 +4,6 @@ import asyncio
 import gc
 import logging
 from base64 import b64encode
-from contextlib import suppress
 from itertools import count
 
 import grpc
@@ -17,7 +16,8 @@ from consensual.etcd.grpc.http2 import GOAWAY
 from consensual.machines.parameters import REQUEST_LIMIT
 from tests.support.waiting import until
 from tests.system.etcd.grpc_connection import NAMES, GrpcClient, outcome_of
-from tests.unit.etcd.json_api.test_etcd_api import A, B, Stores
+from tests.unit.etcd.json_api.requests import A, B, Stores
+from tests.unit.etcd.raw_port import PREFACE, until_closed
 from tests.unit.etcd.served import served, served_store
 from tests.unit.http.serving import Guarded
 
@@ -25,8 +25,6 @@ pytestmark = pytest.mark.asyncio
 
 WATCH = {'create_request': {'key': A}}
 PUBLIC = 'auth/authenticate', 'health/check', 'health/watch'
-PREFACE = b'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' + b'\0\0\0\4\0\0\0\0\0'
-"""The beginning of an HTTP/2 connection, with empty settings."""
 
 SMALL_WINDOW = ('grpc.http2.bdp_probe', 0)
 """With this option, a client takes only a little more than it reads."""
@@ -34,12 +32,6 @@ SMALL_WINDOW = ('grpc.http2.bdp_probe', 0)
 
 def zeros(size: int) -> str:
     return b64encode(bytes(size)).decode()
-
-
-async def until_closed(reader: asyncio.StreamReader) -> None:
-    async with asyncio.timeout(60):
-        with suppress(ConnectionError):
-            await reader.read()
 
 
 async def test_all_methods_but_the_public_ones_need_the_token() -> None:

@@ -11,7 +11,7 @@ from consensual.etcd import EtcdApi
 from consensual.etcd.responses import base64
 from consensual.raft import Node
 from consensual.raft.errors import ClusterError, NotMember
-from tests.unit.etcd.json_api.test_etcd_api import A, B, Stores
+from tests.unit.etcd.json_api.requests import A, B, Stores
 from tests.unit.http.serving import Open
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from consensual.raft import Node
-from tests.unit.etcd.json_api.test_etcd_api import A, B
+from tests.unit.etcd.json_api.requests import A, B
 from tests.unit.etcd.served import served_store
 
 pytestmark = pytest.mark.asyncio

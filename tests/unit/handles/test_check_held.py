@@ -21,7 +21,7 @@ from consensual._handles.locks.legacy import PolledLock
 from consensual.collections import Group, Queue, Semaphore
 from consensual.testing import Simulation
 from tests.support.waiting import until
-from tests.unit.collections.test_worker import one_node
+from tests.unit.collections.workers import one_node
 from tests.unit.objects.clusters import LIMIT, start_thread, use_protocol
 
 TTL = 1000

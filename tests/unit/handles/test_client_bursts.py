@@ -16,7 +16,7 @@ from consensual.raft import CommandHandler
 from consensual.testing import Simulation
 from tests.support.cluster import Cluster
 from tests.unit.http.fake_transports import FakeTransport
-from tests.unit.objects.test_waiting import in_virtual_time
+from tests.unit.objects.shelf import in_virtual_time
 
 
 class Bench:

@@ -8,7 +8,6 @@ import inspect
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -20,49 +19,21 @@ from consensual import (
     Client,
     Cluster,
     InvalidParameters,
-    Lease,
     LeaseLost,
     ProcessorFailed,
-    command,
     prepare,
-    query,
     with_timeout,
 )
-from consensual.collections import Barrier, Queue
 from consensual.raft import RELEASE
 from consensual.testing import Simulation
 from consensual.testing.free_ports import free_url
+from tests.unit.handles.bank import Bank
 from tests.unit.objects.clusters import LIMIT
 
 KINDS = 'Cluster', 'BlockingCluster', 'node.cluster', 'Client', 'BlockingClient'
 
 REFERENCE = (Path(__file__).parents[3] / 'docs/reference/objects.md').read_text('utf-8')
 OFFERS = [line.strip('| ').split(' | ') for line in REFERENCE.splitlines() if '| yes |' in line]
-
-
-@dataclass
-class Bank:
-    balances: dict[str, int] = field(default_factory=dict)
-    jobs: Queue[str] = field(default_factory=Queue)
-    start: Barrier = field(default_factory=lambda: Barrier(1))
-
-    @command
-    def deposit(self, name: str, amount: int, lease: Lease | None = None) -> tuple[str, int]:  # noqa: ARG002
-        self.balances[name] = self.balances.get(name, 0) + amount
-        return name, self.balances[name]
-
-    @command(when=lambda self, name, amount: self.balances[name] >= amount)
-    def withdraw(self, name: str, amount: int) -> int:
-        self.balances[name] -= amount
-        return self.balances[name]
-
-    @query
-    def balance(self, name: str) -> int:
-        return self.balances[name]
-
-    @query
-    def echo(self, prefix: str = '', since: int | None = 100) -> tuple[str, int | None]:
-        return prefix, since
 
 
 class Calls:

@@ -2,29 +2,17 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 from consensual import ProcessorFailed, command, direct, with_timeout
-from consensual.collections import Queue, Semaphore
+from consensual.collections import Queue
 from consensual.testing import Simulation
-from tests.unit.objects.test_waiting import Shelf, start
-
-
-@dataclass
-class Depot:
-    shelf: Shelf = field(default_factory=Shelf)
-    jobs: Queue[int] = field(default_factory=Queue)
-    permit: Semaphore = field(default_factory=lambda: Semaphore(1))
-
-
-@pytest.fixture
-def simulation() -> Iterator[Simulation]:
-    with Simulation(Depot, seed=1, is_watched=False, is_traced=False) as simulation:
-        yield simulation
+from tests.unit.handles.depot import Depot
+from tests.unit.handles.depot import simulation as simulation  # noqa: PLC0414 - a fixture
+from tests.unit.objects.shelf import start
 
 
 def line_up(simulation: Simulation, count: int, *, has_session: bool = True) -> list[Any]:

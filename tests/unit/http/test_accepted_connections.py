@@ -16,7 +16,7 @@ from consensual._net.connections import LOSS_TIMEOUT
 from consensual.etcd import EtcdApi
 from consensual.http.rest.routes import Rest
 from tests.support.waiting import until
-from tests.unit.etcd.json_api.test_etcd_api import Stores
+from tests.unit.etcd.json_api.requests import Stores
 from tests.unit.http.peers import listening
 from tests.unit.http.raw_connections import tcp_connection_to
 from tests.unit.http.serving import Open

@@ -5,10 +5,7 @@ See docs/design.md §4, "Trust", and `Access`.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from logging.handlers import BufferingHandler
-from typing import Any
 
 import pytest
 from aiohttp import ClientSession, web
@@ -20,6 +17,7 @@ from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.raft.errors import InvalidParameters
 from consensual.testing.free_ports import free_url
+from tests.unit.http.listeners import listening
 
 pytestmark = pytest.mark.asyncio
 CLIENT, OPERATOR = 'perch', 'pike'
@@ -42,15 +40,6 @@ OPERATOR_ROUTES = (
     ('POST', '/verification'),
     ('GET', '/backup'),
 )
-
-
-@asynccontextmanager
-async def listening(**options: Any) -> AsyncIterator[tuple[Node, ClientSession]]:
-    """Serve a detached node; yield it, and an HTTP session for its URL."""
-    url = free_url()
-    node = Node.from_url(url, sender=Sender(url), state_machine=KeyValueStore())
-    async with Receiver(node, **options), node, ClientSession(url) as session:
-        yield node, session
 
 
 async def status_of(

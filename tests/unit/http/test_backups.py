@@ -14,29 +14,20 @@ from msgspec.structs import replace
 from consensual.etcd import EtcdApi
 from consensual.http.rest import routes
 from consensual.http.rest.backups import Backups
-from consensual.machines import KeyValueStore
-from consensual.raft import Node, Stored, communication
+from consensual.raft import Stored
 from consensual.raft.driver.operations import Operations
 from consensual.storage.backup import read_backup
 from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.waiting import until
 from tests.unit.cli.served_cluster import cluster_served, consensual
-from tests.unit.etcd.json_api.test_etcd_api import Stores
+from tests.unit.etcd.json_api.requests import Stores
+from tests.unit.http.restoring import restored
 from tests.unit.http.serving import Guarded, Open, ask, served
 from tests.unit.storage.sqlite_files import STORED, files_beside
 
 pytestmark = pytest.mark.asyncio
 Output = pytest.CaptureFixture[str]
-
-
-async def restored(path: Path) -> KeyValueStore:
-    """Return the state that a new cluster of one has after the restore."""
-    store = KeyValueStore()
-    node = Node.from_url('memory://new', sender=communication.Sender([], {}), state_machine=store)
-    async with node:
-        await node.operations.restore(read_backup(path))
-    return store
 
 
 async def test_backup_of_a_follower_has_every_completed_command(

@@ -23,7 +23,7 @@ from consensual.http.rest.routes import Rest
 from consensual.raft import Gauge, Problem
 from consensual.raft.errors import Overloaded, ProcessorFailed, UnknownAction
 from tests.support.waiting import until
-from tests.unit.etcd.json_api.test_etcd_api import Stores
+from tests.unit.etcd.json_api.requests import Stores
 from tests.unit.http import serving
 from tests.unit.http.raw_connections import tcp_connection_to
 from tests.unit.http.serving import Open

@@ -7,30 +7,16 @@ from typing import Any
 
 import pytest
 
-from consensual.http.dashboard.view import IDLE_TIME, INTERVAL, MAX_GAP, ClusterView
+from consensual.http.dashboard.view import IDLE_TIME, INTERVAL, MAX_GAP
 from consensual.raft import MessageKind
 from tests.support.cluster import Cluster, cut, urls_of
 from tests.support.waiting import until
+from tests.unit.http.dashboard_page import Page
 
 pytestmark = [
     pytest.mark.asyncio(loop_factories=['asyncio']),  # uvloop has no virtual time
     pytest.mark.looptime(noop_cycles=0),
 ]
-
-
-class Page(ClusterView):
-    """Reads the view as an open page does."""
-
-    def roles(self) -> dict[str, str]:
-        return {member['name']: member['role'] for member in self.read()['members']}
-
-    def events(self) -> list[str]:
-        return [event['text'] for event in self.read()['events']]
-
-    async def until_problems(self, count: int) -> list[str]:
-        """Wait until there are so many problems, and return them."""
-        await until(lambda: len(self.read()['problems']) == count, 10, pause=0.1)
-        return self.read()['problems']
 
 
 @asynccontextmanager

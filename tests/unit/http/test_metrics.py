@@ -3,31 +3,16 @@
 import sys
 
 import pytest
-from prometheus_client.parser import text_string_to_metric_families
 
 from consensual._net.histogram import BOUNDS, Histogram
 from consensual.machines import KeyValueStore
 from consensual.storage import SQLiteStorage
 from tests.support.cluster import Cluster
 from tests.support.waiting import until
-from tests.unit.http.serving import Client, ask, served
+from tests.unit.http.samples import samples_of
+from tests.unit.http.serving import ask, served
 
 pytestmark = pytest.mark.asyncio
-
-Samples = dict[tuple[str, str], float]
-
-
-async def samples_of(client: Client) -> Samples:
-    """Return the value of each metric, by its name and the values of its labels."""
-    async with client.get('/metrics') as response:
-        assert response.status == 200
-        assert response.content_type == 'text/plain'
-        text = await response.text()
-    return {
-        (sample.name, ','.join(sample.labels.values())): sample.value
-        for family in text_string_to_metric_families(text)
-        for sample in family.samples
-    }
 
 
 @pytest.mark.more

@@ -10,7 +10,7 @@ from consensual import Cluster
 from consensual.http.rest.prometheus import PrometheusCollector
 from tests.unit.http.serving import ask, served
 from tests.unit.objects.clusters import PEERS
-from tests.unit.objects.test_monitoring import Door
+from tests.unit.objects.door import Door
 
 
 def scrape(cluster: Cluster[Door]) -> list[str]:

@@ -21,8 +21,8 @@ from tests.support.storages import Gate
 from tests.support.tasks import running_tasks
 from tests.support.waiting import until
 from tests.unit.http.serving import Open, answer_of, ask, served
+from tests.unit.raft.node.restarted import make_restarted_node
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
-from tests.unit.raft.node.test_restoring import make_restarted_node
 
 pytestmark = pytest.mark.asyncio
 

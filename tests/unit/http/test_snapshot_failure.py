@@ -11,10 +11,10 @@ from tests.support.cluster import Cluster
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
+from tests.unit.http.samples import samples_of
 from tests.unit.http.serving import ask, served
-from tests.unit.http.test_metrics import samples_of
+from tests.unit.raft.node.guests import Guests, reports
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
-from tests.unit.raft.node.test_lost_commands import Guests, reports
 
 
 def refuse() -> NoReturn:

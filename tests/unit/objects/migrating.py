@@ -1,9 +1,14 @@
 """Makes, converts and restores the backups of one node. They stay in a folder of the test."""
 
+import re
+from dataclasses import make_dataclass
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from consensual import Cluster, migrate_backup
+from consensual.collections import Counter
 from consensual.storage.backup import write_backup
 
 
@@ -29,3 +34,19 @@ def migrate(folder: Path, state: Any, convert: Any = None, **options: Any) -> An
 def restored(folder: Path, state: Any, **options: Any) -> Cluster[Any]:
     """Return a node that starts from `new.db`."""
     return start(state, restore=folder / 'new.db', **options)
+
+
+def holder(type_: Any, value: Any = None) -> Any:
+    fields = [('value', type_ | None), ('calls', Counter)]
+    return make_dataclass('Holder', fields)(value, Counter())
+
+
+async def store(folder, state):
+    async with start(state) as cluster:
+        await back_up(cluster, folder)
+
+
+def check_refusal(folder, state, convert, place):
+    with pytest.raises(ValueError, match=re.escape(place)):
+        migrate(folder, state, convert)
+    assert [file.name for file in folder.iterdir()] == ['old.db']

@@ -16,17 +16,7 @@ from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters, NotInUse
 from consensual.raft.handlers import text_for_log
 from consensual.raft.schema.compatibility import activate_schema, describe_names
-
-
-def log(machine: Any, action: str, parameters: Any, used: Optional[str]) -> str:
-    """Return the parameters as the log has them."""
-    processor, text = machine.processors[action], json.dumps(parameters)
-    return text if used is None else processor.narrow(processor.complete(text), used)
-
-
-def apply(machine: Any, action: str, text: str) -> Any:
-    processor = machine.processors[action]
-    return processor(processor.decode(text))
+from tests.unit.objects.versioned_log import apply, log
 
 
 class Kind(Enum):

@@ -10,7 +10,7 @@ from consensual.objects import QuotaUsage, within_quota
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
 from tests.unit.objects.clusters import PEERS
-from tests.unit.objects.test_quota import limit_of
+from tests.unit.objects.stack import limit_of
 
 pytestmark = in_virtual_time
 

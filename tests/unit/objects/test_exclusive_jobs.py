@@ -2,36 +2,21 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, MutableMapping
+from collections.abc import Awaitable, Callable, Collection
 from itertools import pairwise
 from typing import Any, NoReturn, Optional
 
 import pytest
-from yarl import URL
 
 from consensual._handles.jobs import FIRST_PAUSE, LONGEST_PAUSE
 from consensual.objects import Cluster
-from consensual.raft import communication
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import one_node, three_nodes, use_protocol
+from tests.unit.objects.cut_network import network as network  # noqa: PLC0414 - a fixture
 
 pytestmark = in_virtual_time
-
-
-@pytest.fixture
-def network(monkeypatch: pytest.MonkeyPatch) -> Network:
-    """Return the network of all clusters with `memory://` addresses in this test."""
-    network = Network()
-
-    def make_sender(urls: Collection[URL], nodes: MutableMapping[str, Any]) -> communication.Sender:
-        network.nodes = nodes  # type: ignore[assignment]
-        (url,) = urls
-        return network.sender(url.authority)
-
-    monkeypatch.setattr(communication, 'Sender', make_sender)
-    return network
 
 
 class Journal:

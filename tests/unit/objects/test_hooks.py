@@ -17,12 +17,12 @@ from consensual.objects import command, query
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
-from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import text_for_log
 from tests.support.work import count_calls
 from tests.unit.objects.holders import Replica
-from tests.unit.objects.test_machine import apply
+from tests.unit.objects.hooked import start
+from tests.unit.objects.machines import apply
 
 
 class Clock:
@@ -101,13 +101,6 @@ def make_office(ticket: Any, *days: int) -> Any:
             return self.tickets[-1]
 
     return Office([*map(ticket, days)])
-
-
-def start(state: object, protocol: int, initial: Any = None) -> ObjectMachine:
-    machine = ObjectMachine(state)
-    machine.use(None if protocol == 1 else Program(protocol, machine.shape))
-    apply(machine, SET_INITIAL_STATE, initial or machine.initial)
-    return machine
 
 
 def days_of(office: Any) -> list[int]:

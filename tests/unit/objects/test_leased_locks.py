@@ -15,8 +15,8 @@ from consensual.raft.errors import InvalidParameters, Overloaded, ProcessorFaile
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import lock_without_lease, one_node, three_nodes
-from tests.unit.objects.test_exclusive_jobs import network  # noqa: F401 - a fixture
-from tests.unit.objects.test_locks import record_commands, seconds_to_acquire
+from tests.unit.objects.cut_network import network  # noqa: F401 - a fixture
+from tests.unit.objects.lock_costs import record_commands, seconds_to_acquire
 
 pytestmark = in_virtual_time
 

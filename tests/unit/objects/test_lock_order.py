@@ -16,7 +16,7 @@ from consensual.raft.calls.lease_holder import LeaseHolder
 from tests.support.marks import in_virtual_time
 from tests.unit.machines.driven import DrivenMachine
 from tests.unit.objects.clusters import lock_without_lease, three_nodes
-from tests.unit.objects.test_locks import record_commands
+from tests.unit.objects.lock_costs import record_commands
 
 pytestmark = in_virtual_time
 

@@ -2,20 +2,20 @@
 
 import asyncio
 from contextlib import suppress
-from typing import Any, Optional
+from typing import Optional
 from unittest.mock import AsyncMock, patch
 
 import pytest
 from msgspec.structs import replace
 
 from consensual import Node
-from consensual._handles.locks.strategy import ACQUIRE, PREFIX
+from consensual._handles.locks.strategy import ACQUIRE
 from consensual.objects import Cluster
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, NotMember
-from consensual.raft.handlers import admit
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import one_node, three_nodes, use_protocol
+from tests.unit.objects.lock_costs import record_commands, seconds_to_acquire
 
 pytestmark = in_virtual_time
 
@@ -29,26 +29,6 @@ def protocol(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
 
 
 only_before_leases = pytest.mark.parametrize('protocol', [2], indirect=True)
-
-
-async def seconds_to_acquire(cluster: Cluster[object], *, ttl: float = 10.0) -> float:
-    """Acquire the lock 'x', release it, and return how long it took."""
-    clock = asyncio.get_running_loop().time
-    started_at = clock()
-    async with cluster.lock('x', ttl=ttl):
-        return clock() - started_at
-
-
-def record_commands(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Return a list, to which the commands that callers send on any node will be added."""
-    actions: list[str] = []
-
-    def record(action: str, *args: Any) -> str:
-        actions.append(action.removeprefix(PREFIX))
-        return admit(action, *args)
-
-    monkeypatch.setattr('consensual.raft.node.admit', record)
-    return actions
 
 
 async def test_one_caller_holds_a_lock_and_tokens_grow() -> None:

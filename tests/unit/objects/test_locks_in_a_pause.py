@@ -10,8 +10,8 @@ from consensual import Cluster, command
 from consensual.raft.errors import LockLost
 from tests.support.blockable_loop import BlockableLoop
 from tests.unit.objects.clusters import one_node
+from tests.unit.raft.node.blockable import on_blockable_loop
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
-from tests.unit.raft.node.test_capture_pause import on_blockable_loop
 
 TTL = 9.0
 

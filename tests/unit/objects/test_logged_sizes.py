@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
-from tests.unit.collections.test_parts import Shared
+from tests.unit.collections.shared_parts import Shared
 from tests.unit.objects.clusters import three_nodes
 
 pytestmark = in_virtual_time

@@ -6,13 +6,12 @@ from io import BytesIO
 from itertools import count
 from typing import Any, ClassVar
 
-import msgspec
 import pytest
 from msgspec import Struct
 
 from consensual._handles.locks.strategy import ACQUIRE
 from consensual.objects import command, context
-from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
+from consensual.objects.machine import ObjectMachine
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.apply.snapshot_codec import (
     END,
@@ -23,20 +22,8 @@ from consensual.raft.driver.apply.snapshot_codec import (
 )
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
+from tests.unit.objects.machines import apply, started
 from tests.unit.objects.stock import Size, Stock
-
-
-def apply(machine: ObjectMachine, action: str, parameters: Any) -> Any:
-    """Apply a command as a node does."""
-    processor: Any = machine.processors[action]
-    return processor(processor.decode(msgspec.json.encode(parameters)))
-
-
-def started(state: object) -> ObjectMachine:
-    """Return the state machine of an object, with its initial state applied."""
-    machine = ObjectMachine(state)
-    apply(machine, SET_INITIAL_STATE, machine.initial)
-    return machine
 
 
 def test_attribute_without_an_annotation_is_refused() -> None:

@@ -1,8 +1,7 @@
 """`migrate_backup` keeps all that it is not told to drop, or writes nothing."""
 
 import asyncio
-import re
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import Context, Decimal, localcontext
 from typing import Any, NamedTuple
@@ -13,29 +12,20 @@ import pytest
 from msgspec import Struct
 
 from consensual import after_migration, command, context, migrate_backup
-from consensual.collections import Counter
 from consensual.raft.errors import StorageFailed
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
-from tests.unit.objects.migrating import back_up, migrate, restored, start
+from tests.unit.objects.migrating import (
+    back_up,
+    check_refusal,
+    holder,
+    migrate,
+    restored,
+    start,
+    store,
+)
 
 pytestmark = in_virtual_time
-
-
-def holder(type_: Any, value: Any = None) -> Any:
-    fields = [('value', type_ | None), ('calls', Counter)]
-    return make_dataclass('Holder', fields)(value, Counter())
-
-
-async def store(folder, state):
-    async with start(state) as cluster:
-        await back_up(cluster, folder)
-
-
-def check_refusal(folder, state, convert, place):
-    with pytest.raises(ValueError, match=re.escape(place)):
-        migrate(folder, state, convert)
-    assert [file.name for file in folder.iterdir()] == ['old.db']
 
 
 @dataclass(frozen=True)

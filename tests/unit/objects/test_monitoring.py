@@ -8,29 +8,15 @@ from typing import Any
 
 import pytest
 
-from consensual import command, context, query
+from consensual import query
 from consensual.http.rest.prometheus import PrometheusCollector
 from consensual.objects import Metric, Table, metrics
 from consensual.raft import Problem
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import one_node, three_nodes
+from tests.unit.objects.door import Door
 
 pytestmark = in_virtual_time
-
-
-@dataclass
-class Door:
-    openings: int = 0
-    opened_at: float = 0.0
-
-    @command
-    def open(self) -> None:
-        self.openings, self.opened_at = self.openings + 1, context().time
-
-    @metrics
-    def measure(self, now: float) -> Iterator[Metric]:
-        yield Metric('openings_total', self.openings, 'Openings.')
-        yield Metric('idle_seconds', round(now - self.opened_at), 'Idle.', labels={'by': 'a"b'})
 
 
 @dataclass

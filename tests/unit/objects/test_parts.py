@@ -9,13 +9,13 @@ import pytest
 from consensual import BlockingCluster, Cluster, command, context, direct, query
 from consensual.objects.attributes import NoState
 from consensual.objects.machine import ObjectMachine
-from consensual.raft import RELEASE, Context
+from consensual.raft import Context
 from consensual.raft.errors import InvalidParameters, ProcessorFailed, WaitingInsideProcessor
-from consensual.raft.records import Program
-from consensual.raft.schema.compatibility import activate_schema, find_missing
+from consensual.raft.schema.compatibility import find_missing
 from consensual.testing import Simulation, check_commands
 from tests.unit.objects.clusters import one_node, three_nodes
-from tests.unit.objects.test_machine import apply, started
+from tests.unit.objects.machines import apply, started
+from tests.unit.objects.part_upgrades import upgrade
 
 T = TypeVar('T')
 
@@ -233,21 +233,6 @@ class Account:
     @command
     def deposit(self, amount: int) -> None:
         self.balance += amount
-
-
-async def upgrade(old: ObjectMachine, state: object) -> ObjectMachine:
-    """Return a machine that has restored the state of another version, and activated its own."""
-    new = ObjectMachine(state)
-    assert find_missing(new.shape, old.shape) == ''
-    active = Program(release=RELEASE, shape=activate_schema(old.shape, ''))
-    for machine in old, new:
-        machine.use(active, is_restoring=True)
-    new.restore(old.snapshot())
-    assert new.snapshot() == old.snapshot()
-    later = Program(release=RELEASE, shape=activate_schema(new.shape, active.shape))
-    if (converting := new.use(later)) is not None:
-        await converting
-    return new
 
 
 @pytest.mark.asyncio

@@ -3,14 +3,13 @@
 import asyncio
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic
 
 import pytest
 from msgspec.structs import replace
 
 from consensual import Cluster, command, context, direct, prepare, with_timeout
 from consensual._host.resources import MemoryUse
-from consensual.objects import QuotaUsage, estimate_size, within_quota
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import Gauge
 from consensual.raft.driver import reports
@@ -18,29 +17,9 @@ from consensual.raft.errors import InvalidParameters, Overloaded, ProcessorFaile
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
 from tests.unit.objects.clusters import PEERS, one_node, three_nodes, use_protocol
+from tests.unit.objects.stack import Stack, T, limit_of
 
 pytestmark = in_virtual_time
-
-T = TypeVar('T')
-
-
-@dataclass
-class Stack(Generic[T]):
-    items: list[T] = field(default_factory=list)
-    sizes: list[int] = field(default_factory=list)
-    used: QuotaUsage = 0
-
-    @command(when=within_quota)
-    def push(self, item: T) -> int:
-        self.items.append(item)
-        self.sizes.append(estimate_size(self, items=[item]))
-        self.used += self.sizes[-1]
-        return self.sizes[-1]
-
-    @command
-    def pop(self) -> T:
-        self.used -= self.sizes.pop()
-        return self.items.pop()
 
 
 @dataclass
@@ -72,11 +51,6 @@ LARGE = 'x' * 1000
 
 def desk(quota: Any = 1000) -> Cluster[Desk]:
     return Cluster(PEERS[0], peers=PEERS[:1], state=Desk(), data=None, timeout=1, quota=quota)
-
-
-def limit_of(cluster: Cluster[Any]) -> float | None:
-    gauges = {it.name: it.value for it in cluster.node.inspect() if isinstance(it, Gauge)}
-    return gauges.get('quota_bytes')
 
 
 def quota_problems(cluster: Cluster[Any]) -> list[str]:

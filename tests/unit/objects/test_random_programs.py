@@ -21,7 +21,7 @@ from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.versions import Program
 from consensual.raft.schema.compatibility import activate_schema, find_missing
 from tests.support.marks import seeds
-from tests.unit.objects.test_active_schema import apply, log
+from tests.unit.objects.versioned_log import apply, log
 
 
 class Pair(NamedTuple):

@@ -7,8 +7,8 @@ from typing import Any
 from msgspec import json
 
 from consensual import QuotaUsage, command, estimate_size
-from tests.unit.collections.test_worker import one_node
-from tests.unit.objects.test_waiting import in_virtual_time
+from tests.unit.collections.workers import one_node
+from tests.unit.objects.shelf import in_virtual_time
 
 PIECES = '"', '\\', '\\"', ',', ':', '{', '}', '[', ']', '{}', '[]', 's', ' ', '\n', '\0', 'é', '😀'
 

@@ -20,9 +20,9 @@ from consensual.raft.errors import ProcessorFailed
 from consensual.raft.schema.compatibility import activate_schema
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import PEERS, one_node
+from tests.unit.objects.hooked import start
+from tests.unit.objects.machines import apply
 from tests.unit.objects.stored import stored_before
-from tests.unit.objects.test_hooks import start
-from tests.unit.objects.test_machine import apply
 
 pytestmark = in_virtual_time
 

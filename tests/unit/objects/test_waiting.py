@@ -19,75 +19,14 @@ from consensual import (
     command,
     context,
     direct,
-    on_lease_end,
-    query,
     with_timeout,
 )
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.schema.compatibility import find_missing
 from consensual.testing import CopiesDiffer, Simulation, check_commands, faults
 from tests.unit.objects.clusters import one_node, three_nodes
-from tests.unit.objects.test_machine import apply, started
-
-
-@dataclass
-class Shelf:
-    stock: int = 0
-    notes: list[str] = field(default_factory=list)
-    held: dict[Lease, int] = field(default_factory=dict)
-
-    @command
-    def add(self, count: int) -> None:
-        self.stock += count
-
-    @command(when=lambda self, count: self.stock >= count)
-    def take(self, count: int = 1, who: str = '') -> int:
-        self.stock -= count
-        return self.stock
-
-    @command(when=lambda self: self.stock > 0)
-    def borrow(self, lease: Lease) -> None:
-        self.stock -= 1
-        self.held[lease] = self.held.get(lease, 0) + 1
-
-    @on_lease_end
-    def give_back(self, lease: Lease) -> None:
-        self.stock += self.held.pop(lease, 0)
-
-    @command
-    def remind(self, seconds: float, text: str) -> None:
-        context().call_later(seconds, self.note, text, key='reminder')
-
-    @command
-    def remind_wrongly(self) -> None:
-        context().call_later(1, self.count)
-
-    @command
-    def note(self, text: str) -> None:
-        self.notes.append(text)
-
-    @query
-    def count(self, divisor: int = 1) -> int:
-        return self.stock // divisor
-
-    @query
-    def read_notes(self) -> list[str]:
-        return self.notes
-
-
-def in_virtual_time(test):
-    return pytest.mark.asyncio(pytest.mark.looptime(test))
-
-
-def by_role(nodes):
-    """Return the nodes, the leader first."""
-    return sorted(nodes, key=lambda each: each.node.status.role != 'leader')
-
-
-async def collect(results, values: list) -> None:
-    async for value in results:
-        values.append(value)  # noqa: PERF401 - the test reads them meanwhile
-
+from tests.unit.objects.machines import apply, started
+from tests.unit.objects.shelf import Shelf, by_role, collect, in_virtual_time, start
 
 # Watches.
 
@@ -175,12 +114,6 @@ async def test_watches_beyond_the_limit_are_refused_at_once(monkeypatch) -> None
             await cluster.state.take(1)
         await cluster.state.add(4)
         await asyncio.gather(*tasks)
-
-
-def start(simulation: Simulation):
-    """Start three nodes; return them, the leader first."""
-    nodes = simulation.start_cluster(3)
-    return sorted(nodes, key=lambda each: each is not simulation.leader)
 
 
 def test_watcher_and_waiter_survive_an_election() -> None:

@@ -10,7 +10,7 @@ from consensual._net.budgets import Budgets
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import Overloaded
 from consensual.testing import Simulation
-from tests.unit.raft.node.test_overload import COST, Workshop, rush
+from tests.unit.raft.node.overloading import COST, Workshop, rush
 
 
 @pytest.mark.more

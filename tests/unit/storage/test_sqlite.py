@@ -4,11 +4,9 @@ import asyncio
 import gc
 import re
 import sqlite3
-import subprocess
 import sys
 import threading
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -21,6 +19,7 @@ from consensual.raft.errors import InvalidParameters, StorageFailed, StorageFull
 from consensual.storage import SQLiteStorage
 from consensual.storage.sqlite.writer import Database
 from tests.support.heap import only_new_objects
+from tests.unit.storage.programs import ROOT, program
 from tests.unit.storage.sqlite_files import (
     HARD_STATE,
     STORED,
@@ -38,36 +37,6 @@ from tests.unit.storage.sqlite_files import (
 )
 
 pytestmark = pytest.mark.asyncio
-
-ROOT = Path(__file__).parents[3]
-
-
-@contextmanager
-def program(text: str, *arguments: object) -> 'Iterator[subprocess.Popen[str]]':
-    """Run a Python program in another process, which is killed at the end of the block.
-
-    text: its source, which defines `async def main(path)`. It can use all names of `sqlite_files`.
-    arguments: those of the command line; the first one is the path.
-    """
-    text = (
-        'import asyncio, os, sys\n'
-        'from pathlib import Path\n'
-        'from tests.unit.storage.sqlite_files import *\n'
-        f'{text}\n'
-        'asyncio.run(main(Path(sys.argv[1])))\n'
-    )
-    process = subprocess.Popen(
-        [sys.executable, '-c', text, *map(str, arguments)],
-        cwd=ROOT,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    with process:
-        try:
-            yield process
-        finally:
-            process.kill()
 
 
 def threads_of(path: Path) -> list[threading.Thread]:

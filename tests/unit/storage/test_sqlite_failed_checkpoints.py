@@ -1,20 +1,15 @@
 """After a failed checkpoint, complete files are accepted, and incomplete ones are still refused."""
 
-import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from functools import partial
-from itertools import count
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from consensual.raft import Write
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFull
-from consensual.storage.sqlite.schema import SET_META
 from consensual.storage.sqlite.writer import Database
-from tests.unit.storage.conftest import Unsynced
+from tests.unit.storage.failing_checkpoints import failing_steps
 from tests.unit.storage.kill_points import load
 from tests.unit.storage.sqlite_files import (
     FRAME,
@@ -75,23 +70,6 @@ def test_file_is_refused_if_its_log_was_deleted_to_make_room(tmp_path: Path) -> 
     wal_of(path).unlink()
     with pytest.raises(StorageCorrupted):
         load(path)
-
-
-@contextmanager
-def failing_steps(numbers: range) -> Iterator[None]:
-    """Let these steps of checkpoints fail, from 0. Each has three: mark, copy, and mark again."""
-    steps = count()
-
-    class Failing(Unsynced):
-        def execute(self, sql: str, *parameters: Any) -> sqlite3.Cursor:
-            if (sql == SET_META or 'wal_checkpoint' in sql) and next(steps) in numbers:
-                raise sqlite3.OperationalError('disk I/O error')
-            return super().execute(sql, *parameters)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sqlite3, 'connect', partial(sqlite3.connect, factory=Failing))
-        yield
-    assert next(steps) > numbers.start
 
 
 @pytest.mark.parametrize('failures', [1, 100])

@@ -17,7 +17,7 @@ from consensual.storage.sqlite.reader import CHECKPOINT_FRAMES
 from consensual.storage.sqlite.writer import Database
 from tests.support.waiting import until
 from tests.unit.storage.sqlite_files import close, loaded, make
-from tests.unit.storage.test_sqlite_waiting import LONG, write_of
+from tests.unit.storage.timed_writes import LONG, write_of
 
 pytestmark = pytest.mark.asyncio
 

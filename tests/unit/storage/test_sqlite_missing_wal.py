@@ -15,6 +15,7 @@ from consensual.raft.errors import StorageCorrupted, StorageFailed
 from consensual.storage.sqlite import reader, writer
 from consensual.storage.sqlite.writer import Database
 from tests.unit.storage.kill_points import Files, Recorder, load, recorded
+from tests.unit.storage.killed_files import killed_after
 from tests.unit.storage.sqlite_files import (
     SNAPSHOT,
     append,
@@ -28,14 +29,6 @@ from tests.unit.storage.sqlite_files import (
 pytestmark = pytest.mark.usefixtures('unsynced')
 
 MISSING = 'the write-ahead log is missing'
-
-
-def killed_after(path: Path, count: int) -> Path:
-    """Write until there are so many commands; return a copy of the files as a kill leaves them."""
-    with closing(Database(path)) as database:
-        for number in range(count_commands(database.load()) + 1, count + 1):
-            database.write(append(number))
-        return copy_of(path, 'killed.db')
 
 
 @pytest.mark.parametrize('writes', [0, 1, 50])

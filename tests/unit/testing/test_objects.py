@@ -10,28 +10,12 @@ from typing import Any
 
 import pytest
 
-from consensual import Cluster, command, query
+from consensual import Cluster, command
 from consensual.raft import Node
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from consensual.testing import InvariantsBroken, ProcessCrashed, Simulation, check, faults, settle
 from consensual.testing.models import Counter as CounterModel
-
-
-@dataclass
-class Counter:
-    total: int = 0
-    created_at: float = field(default_factory=time.time)
-
-    @command
-    def add(self, amount: int) -> int:
-        if amount < 0:
-            raise ValueError(amount)
-        self.total += amount
-        return self.total
-
-    @query
-    def get(self) -> int:
-        return self.total
+from tests.unit.testing.counter import Counter
 
 
 class Careless(Counter):

@@ -25,7 +25,7 @@ from consensual.testing import (
 )
 from consensual.testing.strategies import any_faults
 from tests.unit.simulation.ledger import broken_invariants
-from tests.unit.testing.test_objects import Counter
+from tests.unit.testing.counter import Counter
 
 
 @pytest.fixture(name='simulation')

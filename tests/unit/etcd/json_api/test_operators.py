@@ -16,7 +16,7 @@ from consensual.etcd import EtcdApi
 from consensual.etcd.responses import member_id_of
 from consensual.http.rest import Rest
 from consensual.raft import Node
-from tests.unit.etcd.json_api.test_etcd_api import A, Stores, ask, error, next_message
+from tests.unit.etcd.json_api.requests import A, Stores, ask, error, next_message
 from tests.unit.http.serving import Client, Open
 
 pytestmark = pytest.mark.asyncio

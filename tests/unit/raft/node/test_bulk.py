@@ -30,8 +30,8 @@ from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
 from tests.unit.objects.clusters import use_protocol
+from tests.unit.raft.node.diverging import NOTICED, Counters, restart_after_a_wrong_state
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
-from tests.unit.raft.node.test_divergence import NOTICED, Counters, restart_after_a_wrong_state
 
 pytestmark = in_virtual_time
 

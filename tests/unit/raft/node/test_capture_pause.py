@@ -1,8 +1,6 @@
 """Without a fork, a capture pauses one node. Its calls wait, but do not time out because of it."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from functools import wraps
 from typing import Any, Self, cast
 
 import pytest
@@ -11,24 +9,13 @@ from consensual.raft import Node
 from consensual.raft.errors import NoLeader, OutcomeUnknown
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.cluster import Cluster, join
+from tests.unit.raft.node.blockable import on_blockable_loop
+from tests.unit.raft.node.overloading import rush
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
-from tests.unit.raft.node.test_captures import Words
-from tests.unit.raft.node.test_overload import rush
+from tests.unit.raft.node.words import Words
 
 LINES, PAUSE = 500, 10.0
 """A capture reads that many lines, in that many seconds."""
-
-
-def on_blockable_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    @wraps(test)
-    def run(**arguments: Any) -> None:
-        loop = BlockableLoop(end=900, idle_timeout=2, noop_cycles=0)
-        try:
-            loop.run_until_complete(test(**arguments))
-        finally:
-            loop.close()
-
-    return run
 
 
 class SlowCaptures(Cluster):

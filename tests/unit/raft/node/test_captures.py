@@ -10,7 +10,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -23,11 +23,10 @@ from yarl import URL
 from consensual._host import scheduling
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication, regular_verification
-from consensual.raft.chunks import Batches, Divided
 from consensual.raft.driver.apply import capture
 from consensual.raft.errors import NodeStopped, SnapshotFailed
-from consensual.raft.interfaces import MachineHooks
 from tests.support.waiting import until
+from tests.unit.raft.node.words import Words
 
 pytestmark = [
     pytest.mark.asyncio,
@@ -41,50 +40,6 @@ needs_fork = pytest.mark.skipif(sys.platform != 'linux', reason='other systems c
 def every_state_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(capture, 'SLICE_TIME', -1.0)
     monkeypatch.setattr(scheduling, 'SLICE_TIME', -1.0)
-
-
-class Words:
-    """A state machine with views. Its state also says which process has begun to read it.
-
-    on_line: called before each word is read or restored.
-    """
-
-    def __init__(self) -> None:
-        self.words: list[str] = []
-        self.processors = {'say': self.say}
-        self.consensual_hooks = MachineHooks(view=self.view)
-        self.on_line: Callable[[], Any] = lambda: None
-        self.is_being_read = asyncio.Event()
-
-    def say(self, word: str) -> None:
-        self.words.append(word)
-
-    def reset(self) -> None:
-        self.words = []
-
-    def snapshot(self) -> Any:
-        return self.view().join()
-
-    def restore(self, value: Any) -> None:
-        raise AssertionError(f'{value} must be restored in steps')
-
-    def view(self) -> Divided:
-        self.is_being_read.set()
-        return Divided(words=Batches(self._texts(), is_dict=False))
-
-    def _texts(self) -> Iterator[bytes]:
-        yield json.encode([os.getpid()])
-        for word in self.words:
-            self.on_line()
-            yield json.encode([word])
-
-    def restore_in_steps(self, value: Any) -> Generator[None, None, None]:
-        words: list[str] = []
-        for text in value['words'].texts:
-            self.on_line()
-            words += json.decode(text)
-            yield
-        self.words = words[1:]
 
 
 @asynccontextmanager

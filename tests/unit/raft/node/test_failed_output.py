@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.support.marks import in_virtual_time
-from tests.unit.raft.node.test_divergence import NOTICED, Counters
+from tests.unit.raft.node.diverging import NOTICED, Counters
 
 pytestmark = in_virtual_time
 

@@ -15,9 +15,9 @@ from consensual.raft.driver.apply.machine import GuardedMachine
 from consensual.raft.driver.apply.snapshot_codec import encode_copy, freeze
 from consensual.raft.errors import SnapshotFailed
 from tests.support.cluster import Cluster
+from tests.unit.raft.node.blockable import on_blockable_loop
+from tests.unit.raft.node.nested_values import surround
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
-from tests.unit.raft.node.test_capture_pause import on_blockable_loop
-from tests.unit.raft.node.test_snapshot_codec import surround
 
 
 class Bank:

@@ -10,41 +10,11 @@ from consensual.raft.errors import ProcessorFailed, SnapshotFailed
 from tests.support.cluster import Cluster, join
 from tests.support.marks import in_virtual_time
 from tests.unit.objects.clusters import use_protocol
+from tests.unit.raft.node.diverging import NOTICED
+from tests.unit.raft.node.guests import Guests, reports
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
-from tests.unit.raft.node.test_divergence import NOTICED
 
 pytestmark = in_virtual_time
-
-
-class Guests:
-    """Stores names, but raises for those in `bad`."""
-
-    def __init__(self, bad=(), result='welcome'):
-        self.names, self.bad, self.result = [], bad, result
-        self.processors = {'add': self.add, 'slowly': self.slowly, 'later': self.later}
-        self.queries = {'names': lambda _: self.names}
-
-    def add(self, name):
-        if name in self.bad:
-            raise MemoryError
-        self.names.append(name)
-        return self.result
-
-    async def slowly(self, name):
-        await asyncio.sleep(0.01)
-        return self.add(name)
-
-    def later(self, name, *, context):
-        context.call_later(0, 'add', name)
-
-    def snapshot(self):
-        return self.names
-
-    def restore(self, value):
-        self.names = value
-
-    def reset(self):
-        self.names = []
 
 
 async def form(cluster, names, bad=()):
@@ -61,10 +31,6 @@ async def restart(cluster, machines, **options):
     for name, machine in machines.items():
         await cluster.recover(name, state_machine=machine, **options).start()
     await asyncio.sleep(NOTICED)
-
-
-def reports(node):
-    return [str(problem) for problem in node.problems() if problem.kind == 'replay']
 
 
 @pytest.mark.parametrize('action', ['add', 'slowly', 'later'])

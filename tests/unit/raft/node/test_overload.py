@@ -9,48 +9,19 @@ import pytest
 
 from consensual.machines import KeyValueStore, Lock
 from consensual.raft import CommandHandler, Gauge
-from consensual.raft.errors import BulkFailed, ConsensualError, Overloaded
+from consensual.raft.errors import BulkFailed, Overloaded
 from tests.support.cluster import Cluster, delay
 from tests.support.ledger import Ledger
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
+from tests.unit.raft.node.overloading import COST, Workshop, outcome_of, rush
 
 pytestmark = in_virtual_time
-
-COST = 0.05
-"""Seconds of the command 'work', so a node applies 20 a second."""
-
-
-class Workshop(Ledger):
-    def __init__(self):
-        super().__init__()
-        self.processors |= {'work': self.work, 'finish': CommandHandler(str, urgent=True)}
-
-    async def work(self, seconds):
-        await asyncio.sleep(seconds)
-        return self.add(seconds)
 
 
 class Workshops(Cluster):
     def make(self, name, **options):
         return super().make(name, state_machine=Workshop(), **options)
-
-
-async def outcome_of(call):
-    try:
-        await call
-    except ConsensualError as error:
-        return type(error).__name__
-    return 'done'
-
-
-async def rush(make_call, rate, seconds):
-    """Start calls at a rate, whatever becomes of the earlier ones. Return their tasks."""
-    calls = []
-    for _ in range(10 * seconds):
-        calls += [asyncio.create_task(outcome_of(make_call())) for _ in range(rate // 10)]
-        await asyncio.sleep(0.1)
-    return calls
 
 
 @pytest.mark.parametrize('names', ['a', 'b', pytest.param('abc', marks=pytest.mark.more)])

@@ -13,6 +13,7 @@ from consensual.raft.errors import InvariantViolated, NodeStopped, SnapshotUnsup
 from tests.support.cluster import ELECTION_TIMEOUT
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
+from tests.unit.raft.node.restarted import make_restarted_node
 from tests.unit.raft.node.snapshotting_cluster import SNAPSHOT_EVERY, SnapshottingCluster
 
 pytestmark = in_virtual_time
@@ -121,21 +122,6 @@ async def test_node_stops_if_restoring_its_state_fails() -> None:
 
 
 # Calls, stops and crashes while the state is being restored.
-
-
-async def make_restarted_node(cluster: SnapshottingCluster, name: str = 'a') -> None:
-    """Create a lone node that has crashed and must restore a snapshot.
-
-    The snapshot has the entries `FILLED`, and the log has two more: 0 and 1. The node is not
-    started. Restoring waits until `cluster.executor` resumes.
-    """
-    node = cluster.make(name)
-    assert await node.solo() is None
-    await cluster.fill(name)
-    await node.take_snapshot()
-    await cluster.fill(name, count=2)
-    cluster.executor.pause()
-    cluster.recover(name)
 
 
 @pytest.mark.parametrize('call', ['local', 'linearizable', 'execute'])

@@ -32,6 +32,7 @@ from consensual.raft.driver.checks.digest import compute_digest
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFailed
 from consensual.raft.handlers import Outcome
 from tests.support.ids import readable
+from tests.unit.raft.node.nested_values import surround
 
 scalars = (
     st.none()
@@ -58,15 +59,6 @@ def encoded(state: Any, sessions: Any = None) -> bytes:
 def encode_and_decode(state: Any) -> Any:
     """Return the state that another node decodes from a snapshot of this one."""
     return decode(BytesIO(encoded(state))).state
-
-
-def surround(value: Any, size: int) -> Any:
-    """Return a nested value that contains `value` alone, and in lists of `size` copies.
-
-    If `size` exceeds `BATCH_SIZE`, the encoder splits these lists.
-    """
-    filler = [value] * size
-    return {'list': [filler, value], **{f'{key}': {'': filler} for key in range(3)}, 'x': value}
 
 
 class Colour(StrEnum):

@@ -10,7 +10,7 @@ import pytest
 
 from consensual import TooManyWaiting, query
 from tests.unit.objects.clusters import one_node
-from tests.unit.objects.test_waiting import Shelf, collect, in_virtual_time
+from tests.unit.objects.shelf import Shelf, collect, in_virtual_time
 
 
 class Bench:
