@@ -383,10 +383,12 @@ class Cluster(NodeHandle[S]):
         finally:
             for part in self._machine.parts:
                 part.disconnect()
-            await _await_unless_none(self._receiver.stop())
-            await self._preparation.wait_stopped()
-            await self._duties.wait_stopped()
-            self._owning_loop = None
+            try:
+                await _await_unless_none(self._receiver.stop())
+            finally:  # or the next start would take this cluster for a running one
+                await self._preparation.wait_stopped()
+                await self._duties.wait_stopped()
+                self._owning_loop = None
 
     async def __aenter__(self) -> Self:
         await self.start()

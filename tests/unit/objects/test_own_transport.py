@@ -46,6 +46,23 @@ class TestInVirtualTime:
             assert (await b.state.add(1), {*network.values()}) == (3, {a.node, b.node})
         assert network == {}
 
+    async def test_cluster_starts_again_after_its_receiver_has_failed_to_stop(self) -> None:
+        errors = [ConnectionResetError()]
+
+        class Fragile(Receiver):
+            def stop(self) -> None:
+                super().stop()
+                if errors:
+                    raise errors.pop()
+
+        options = transport({}) | {'receiver': partial(Fragile, nodes={})}
+        cluster = Cluster(URL, peers=[URL], state=Counter(), data=None, **options)
+        with pytest.raises(ConnectionResetError):
+            async with cluster:
+                await cluster.state.add(1)
+        async with cluster:
+            assert await cluster.state.add(1) == 2
+
 
 @pytest.mark.more
 def test_host_and_port_name_the_file_of_a_blocking_cluster(tmp_path: Path) -> None:
