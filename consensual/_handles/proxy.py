@@ -16,7 +16,7 @@ CLEANS_UP = '_consensual_cleans_up'
 
 
 class RemoteObject:
-    """A proxy with the decorated methods and the parts of a class. It has no replica.
+    """A proxy with the decorated methods and the parts of a class. It has no state.
 
     type_: the class of the replicated object; a generic one with its arguments.
     caller: carries out the calls.

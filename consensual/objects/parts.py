@@ -129,7 +129,11 @@ The part is not stored in the object, which may have slots, and whose attributes
 
 
 def _must_stay(value: object) -> bool:
-    """Return whether that is a decorated method, unless a subclass may have had its name first."""
+    """Return whether a subclass must not replace this attribute by an undecorated one.
+
+    That holds for a decorated method, unless a later release has added it to a ready part: the
+    subclass may have used the name before.
+    """
     method = getattr(value, MARK, None)
     return method is not None and not protocol_of_command(method.function)
 

@@ -127,7 +127,7 @@ class SharedQuota:
 
 
 class ObjectQuota:
-    """The quota of one replica.
+    """The quota, as one node counts it.
 
     limit: in bytes; None for no limit. It is the only replicated state here.
     refusals: the checks that have failed in this process, in commands and in conditions.

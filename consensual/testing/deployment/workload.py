@@ -48,7 +48,7 @@ class World:
 
     @command(when=lambda self, length: length == 0 or self.ledger.data[length - 1])
     def confirm(self, length: int) -> int:
-        """Return `length`. The condition raises on a replica whose ledger is shorter."""
+        """Return `length`. The condition raises on a node whose ledger is shorter."""
         return length
 
 
