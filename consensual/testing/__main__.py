@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from consensual.testing.deployment.pipelines import run_pipeline
-from consensual.testing.deployment.soak import run_deployment
-from consensual.testing.soak import Report, draw_plan, run_plan, with_lasting_faults
+from consensual.testing.soak.cluster import Report, draw_plan, run_plan, with_lasting_faults
+from consensual.testing.soak.deployment import run_deployment
+from consensual.testing.soak.pipelines import run_pipeline
 
 PROGRESS_INTERVAL = 5.0
 """Seconds of real time between two progress messages."""

@@ -48,7 +48,7 @@ class Mutant(Struct, frozen=True):
     seeds: the number of seeds within which the simulator kills it; 0 if it is not tried.
     also: a second change, if two lines ensure the rule.
     killed_by: the file and the name of a test that kills it.
-    has_stress: the simulations have the tiny limits and late messages of `testing.stress`. Most
+    has_stress: the simulations have the tiny limits and late messages of `soak.stress`. Most
         mutants do not need them, and their seeds in `found_at.toml` are for runs without them.
     breaks: an invariant of `tests.unit.simulation.workshop`. That scenario then runs in place of
         the soak test, and only a violation of this invariant kills the mutant.

@@ -8,9 +8,9 @@ import sys
 from collections.abc import Callable
 
 from consensual.testing import InvariantViolation, Simulation
-from consensual.testing.deployment.pipelines import run_pipeline
-from consensual.testing.deployment.soak import run_deployment
-from consensual.testing.soak import draw_plan, run_plan, with_lasting_faults
+from consensual.testing.soak.cluster import draw_plan, run_plan, with_lasting_faults
+from consensual.testing.soak.deployment import run_deployment
+from consensual.testing.soak.pipelines import run_pipeline
 from tests.unit.simulation import workshop
 
 MOST_STEPS = 500_000

@@ -18,10 +18,10 @@ from random import Random
 import msgspec
 
 from consensual import Client
-from consensual.testing.deployment.journal import Activity, Journal
-from consensual.testing.deployment.judge import judge
-from consensual.testing.deployment.workload import TTL, FinalState, World, read_final_state
 from consensual.testing.free_ports import free_url
+from consensual.testing.soak.journal import Activity, Journal
+from consensual.testing.soak.judge import judge
+from consensual.testing.soak.workload import TTL, FinalState, World, read_final_state
 from tests.system.nemesis.process import KINDS
 
 NODES, WORKERS = ('n0', 'n1', 'n2'), ('a0', 'a1', 'b0', 'b1')

@@ -11,7 +11,7 @@ from consensual import Node
 from consensual.raft.core.log import Command
 from consensual.raft.driver.requests import rounds
 from consensual.testing import Simulation, draw_schedule, schedule_faults, settle
-from consensual.testing.stress import TINY_LIMITS
+from consensual.testing.soak.stress import TINY_LIMITS
 from tests.support.bulk import Report
 from tests.support.marks import seeds
 

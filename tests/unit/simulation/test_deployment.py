@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from consensual.testing.__main__ import main
-from consensual.testing.deployment.journal import Activity
-from consensual.testing.deployment.judge import judge
-from consensual.testing.deployment.soak import run_deployment
-from consensual.testing.deployment.workload import FinalState
+from consensual.testing.soak.deployment import run_deployment
+from consensual.testing.soak.journal import Activity
+from consensual.testing.soak.judge import judge
+from consensual.testing.soak.workload import FinalState
 from tests.support.marks import seeds
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from consensual.raft.core import commitment
 from consensual.raft.records import SnapshotData
 from consensual.testing.__main__ import main
-from consensual.testing.soak import draw_plan, run_plan, with_lasting_faults
+from consensual.testing.soak.cluster import draw_plan, run_plan, with_lasting_faults
 from tests.unit.testing.programs import run_python
 
 

@@ -5,7 +5,7 @@ import pytest
 from consensual.collections.jobs import DONE, Outcome
 from consensual.collections.worker.attempts import Runner
 from consensual.testing.__main__ import main
-from consensual.testing.deployment.pipelines import run_pipeline
+from consensual.testing.soak.pipelines import run_pipeline
 from tests.support.marks import seeds
 
 pytestmark = pytest.mark.more

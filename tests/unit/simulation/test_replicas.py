@@ -3,7 +3,7 @@
 import pytest
 
 from consensual.testing import Simulation
-from consensual.testing.soak import Store, draw_plan, run_plan
+from consensual.testing.soak.cluster import Store, draw_plan, run_plan
 
 
 @pytest.mark.more

@@ -6,9 +6,15 @@ from pathlib import Path
 from typing import Any
 
 from consensual.testing import faults
-from consensual.testing.deployment.journal import Activity, Journal
-from consensual.testing.deployment.judge import judge
-from consensual.testing.deployment.workload import (
+from consensual.testing.faults.fault import find_running
+from consensual.testing.faults.schedules import ScheduledFault, draw_schedule, schedule_faults
+from consensual.testing.invariants.liveness import settle
+from consensual.testing.simulation.call import Call, ProcessCrashed
+from consensual.testing.simulation.simulation import Simulation
+from consensual.testing.soak.cluster import Report, report_of
+from consensual.testing.soak.journal import Activity, Journal
+from consensual.testing.soak.judge import judge
+from consensual.testing.soak.workload import (
     TOPICS,
     TTL,
     News,
@@ -16,12 +22,6 @@ from consensual.testing.deployment.workload import (
     World,
     read_final_state,
 )
-from consensual.testing.faults.fault import find_running
-from consensual.testing.faults.schedules import ScheduledFault, draw_schedule, schedule_faults
-from consensual.testing.invariants.liveness import settle
-from consensual.testing.simulation.call import Call, ProcessCrashed
-from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak import Report, report_of
 
 CLIENTS = 'c1', 'c2'
 

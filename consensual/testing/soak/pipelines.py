@@ -21,14 +21,14 @@ from msgspec import Struct
 from consensual import ClusterError, OutcomeUnknown, QuotaExceeded, TooManyWaiting, with_timeout
 from consensual.collections import FailJob, Queue, Retry, current_delivery
 from consensual.raft.errors import NodeStopped, Overloaded, ProcessorFailed, StorageError
-from consensual.testing.deployment.journal import OnPurpose
 from consensual.testing.faults import Detach
 from consensual.testing.faults.fault import find_running
 from consensual.testing.faults.schedules import draw_schedule, schedule_faults
 from consensual.testing.invariants.liveness import settle, start_all
 from consensual.testing.simulation.call import Call, ProcessCrashed
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak import Report, report_of
+from consensual.testing.soak.cluster import Report, report_of
+from consensual.testing.soak.journal import OnPurpose
 
 if TYPE_CHECKING:
     from consensual.testing.simulation.simulated_client import SimulatedClient

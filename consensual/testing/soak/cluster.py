@@ -14,7 +14,6 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from consensual.testing.faults.replica_faults import draw_replica_faults
 from consensual.testing.faults.schedules import (
     Schedule,
     ScheduledFault,
@@ -23,13 +22,14 @@ from consensual.testing.faults.schedules import (
 )
 from consensual.testing.invariants.checker import InvariantViolation
 from consensual.testing.invariants.liveness import settle
-from consensual.testing.lasting_faults import LastingFaults, draw_lasting_faults
 from consensual.testing.linearizability.check import Undecided, Violation, check
 from consensual.testing.models import KeyValue
 from consensual.testing.simulation.clients import ClientRequest, Clients
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.simulation.streaming_disk import streaming_disks
-from consensual.testing.stress import Stress, Tickets, draw_stress
+from consensual.testing.soak.lasting_faults import LastingFaults, draw_lasting_faults
+from consensual.testing.soak.replica_faults import draw_replica_faults
+from consensual.testing.soak.streaming_disk import streaming_disks
+from consensual.testing.soak.stress import Stress, Tickets, draw_stress
 
 KEYS = ('a', 'b', 'c')
 """The keys that clients use. They are few, so that operations conflict."""

@@ -19,13 +19,13 @@ from consensual.machines import KeyValueStore
 from consensual.raft import Context, Node
 from consensual.raft.errors import SessionLost
 from consensual.testing.faults import LEADER, Isolate, TakeSnapshot
-from consensual.testing.faults.late_messages import LateMessages
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import CommandKey
 from consensual.testing.linearizability.history import NotDone, outcome_of
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
+from consensual.testing.soak.late_messages import LateMessages
 
 TINY_LIMITS: Mapping[str, tuple[int, ...]] = {
     'session_limit': (1, 2, 4, 8, 16),

@@ -13,7 +13,7 @@ from msgspec import Struct
 from consensual import ClusterError, command, prepare, with_timeout
 from consensual.collections import Barrier, Counter, Group, List, Queue, Semaphore
 from consensual.raft.calls.holding import CLEANUP_TIME
-from consensual.testing.deployment.journal import Activity, Journal, OnPurpose
+from consensual.testing.soak.journal import Activity, Journal, OnPurpose
 
 PERMITS = 2
 TTL = 2.0
