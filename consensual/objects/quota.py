@@ -93,10 +93,10 @@ def quota_of(part: object, /) -> 'SharedQuota | None':
 class SharedQuota:
     """The quota as one part sees it; the same on all nodes."""
 
-    def __init__(self, quota: 'ObjectQuota', part: ReplicatedPart, limit: int) -> None:
+    def __init__(self, quota: 'ObjectQuota', place: ReplicatedPart, limit: int) -> None:
         self._limit = limit
         self._quota = quota
-        self._part = part
+        self._part = place
 
     @property
     def limit(self) -> int:
