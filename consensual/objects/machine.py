@@ -346,13 +346,24 @@ class MethodMachine:
         return CommandHandler(
             apply,
             decode=self._in_hook_context(method, decode),
-            check=partial(self._check, name),
+            check=self._check_of(part, method, name),
             empty='{}',
             complete=self._in_hook_context(method, complete),
             narrow=downgrade,
             validate=self._in_hook_context(method, lambda text: method.validate(text, self._rules)),
             unversioned=packer.without_marks,
         )
+
+    def _check_of(self, part: ReplicatedPart, method: Method, name: str) -> Callable[[], None]:
+        """Return the `CommandHandler.check` of a command."""
+        if not method.bypassed:
+            return partial(self._check, name)
+
+        def check() -> None:
+            method.check_overrides(type(part.instance))
+            self._check(name)
+
+        return check
 
     def _context_of_hooks(self) -> Context | None:
         return self._decimal_context if self._rules.hooks_share_context else None

@@ -15,6 +15,7 @@ from warnings import warn
 import msgspec
 from msgspec.structs import astuple
 
+from consensual._compat import find_definition
 from consensual._handles.methods import FieldKey, JsonPath, Target, UnknownField
 from consensual._parts import MARK, TypeArguments, is_generic, substitute, type_hints
 from consensual.objects.codec.arguments import Arguments, add_flag
@@ -26,6 +27,7 @@ from consensual.objects.exceptions import DeclaredExceptions, Raises
 from consensual.objects.parts import ReplicatedPart
 from consensual.objects.upgrades.legacy_refusals import find_field_in_message
 from consensual.objects.upgrades.older_nodes import ArgumentFields
+from consensual.objects.upgrades.ready_parts import bypassed_by
 from consensual.raft import Lease
 from consensual.raft.errors import (
     InvalidParameters,
@@ -95,6 +97,7 @@ class Method:
     at_lease_end: the method has the decorator `on_lease_end`.
     raises: the exceptions that callers get as they are; see `command`.
     is_urgent: see `command`.
+    bypassed: see `ready_parts.BYPASSED`.
     """
 
     def __init__(
@@ -116,6 +119,7 @@ class Method:
         self.function: Callable[..., Any] = function
         self.is_command = is_command
         self.is_urgent = is_urgent
+        self.bypassed = bypassed_by(function)
         self.name = function.__qualname__.rpartition('<locals>.')[2]
         if inspect.iscoroutinefunction(function):
             raise TypeError(
@@ -338,10 +342,21 @@ class Method:
             return lambda _: holds(find(root))
         return lambda packed: holds(find(root), **{name: getattr(packed, name) for name in names})
 
+    def check_overrides(self, cls: type) -> None:
+        """Raise `InvalidParameters` if a class overrides a method that this one would bypass."""
+        for name in self.bypassed:
+            owner, _ = find_definition(cls, name)
+            if owner.__module__ != self.function.__module__:
+                raise InvalidParameters(
+                    f'{self.name} was not applied, because it would bypass {owner.__name__}.'
+                    f'{name}: add the items one by one'
+                )
+
     def call_directly(
         self, instance: object, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
     ) -> Any:
         """Call the function with copies of the arguments and of their defaults; see `direct`."""
+        self.check_overrides(type(instance))
         bound = self._signature.bind(instance, *arguments, **keywords)
         bound.apply_defaults()
         values = self._copy_arguments({it.name: bound.arguments[it.name] for it in self.parameters})

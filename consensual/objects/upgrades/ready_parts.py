@@ -130,6 +130,19 @@ SETTINGS = {f'{PACKAGE}queue.Queue': ('max_size', 'max_attempts', 'retry_delay')
 """The attributes that a later version of an application may pass differently; see `Schema`."""
 
 
+BYPASSED = {f'{PACKAGE}queue.Queue.put_many': ('put', '_offer', '_has_room')}
+"""For an added command: the methods that it does not call, although a subclass may rely on them.
+
+Such a subclass refuses new calls of the command. It still applies those in its log, which may be
+older than the override.
+"""
+
+
+def bypassed_by(function: Callable[..., object]) -> tuple[str, ...]:
+    """Return the `BYPASSED` methods of a command."""
+    return BYPASSED.get(f'{function.__module__}.{function.__qualname__}', ())
+
+
 def settings_of(cls: type) -> list[str]:
     """Return the `SETTINGS` of a class and its base classes."""
     owners = (f'{each.__module__}.{each.__qualname__}' for each in cls.__mro__)

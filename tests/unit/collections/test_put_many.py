@@ -17,6 +17,7 @@ from consensual import (
 )
 from consensual.collections import Queue
 from consensual.raft.errors import NotInUse
+from consensual.testing import Simulation
 from tests.unit.collections.sites import QUOTA, SHARE, URL, Site, serving
 from tests.unit.objects.clusters import use_protocol
 
@@ -84,6 +85,62 @@ def test_threads_commands_and_unit_tests_can_call_it():
     with BlockingCluster(URL, peers=[URL], state=Letters(), data=None) as cluster:
         queue = cluster.object()
         assert [queue.put_many([*'ab']), queue.spell('cd')] == [[1, 2], [3, 4]]
+
+
+class OwnPut(Letters):
+    @command
+    def put(self, item: str) -> int:
+        return direct(super().put)(item.upper())
+
+
+class OwnOffer(Letters):
+    def _offer(self, number, job, delay):
+        super()._offer(number, job, delay + 600)
+
+
+class OwnRoom(Letters):
+    def _has_room(self):
+        return False
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize('cls', [OwnPut, OwnOffer, OwnRoom])
+async def test_call_that_would_bypass_an_override_does_not_enter_the_log(cls):
+    async with serving(queue := cls()) as cluster:
+        before = cluster.node.status.last_count
+        with pytest.raises(InvalidParameters, match=cls.__name__):
+            await queue.put_many(['a'])
+        with pytest.raises(InvalidParameters, match=cls.__name__):
+            await cluster.node.execute('put_many', {'items': ['a']})
+        assert cluster.node.status.last_count == before
+        with pytest.raises(ProcessorFailed, match=cls.__name__):
+            await queue.spell('a')
+    assert queue.jobs == {}
+
+
+@pytest.mark.more
+def test_class_of_the_node_decides_for_a_client():
+    with Simulation(OwnOffer, is_traced=False) as simulation:
+        simulation.start_cluster(1)
+        client = simulation.client()
+        with pytest.raises(InvalidParameters, match='OwnOffer'):
+            client.call(client.object(Queue[str]).put_many(['a'])).result()
+
+
+@pytest.mark.more
+def test_later_override_changes_no_replay():
+    class Later(OwnOffer, OwnRoom):
+        pass
+
+    with Simulation(Letters, is_traced=False) as simulation:
+        [node] = simulation.start_cluster(1)
+        client = simulation.client()
+        queue = client.object(Letters)
+        client.call(queue.put_many([*'ab'])).result()
+        node.crash()
+        node.restart_with(Later)
+        assert client.call(queue.sizes()).result().ready == 2
 
 
 class Bulk(Generic[T]):
