@@ -38,7 +38,7 @@ def add_to(commands: Any) -> None:
         description='Start a cluster in this process, and replicate every line of a file. '
         'Meanwhile, cut off the leader from the network, reconnect it, kill and restart the '
         'next one, attach a node, detach the leader and transfer leadership. The demo succeeds if '
-        'all replicas have applied exactly the acknowledged lines, once and in the same order. '
+        'all nodes have applied exactly the acknowledged lines, once and in the same order. '
         'With --web, serve a page instead, on which you cause the failures yourself.',
     )
     mode = parser.add_mutually_exclusive_group()

@@ -249,9 +249,9 @@ class Demo:
         for number, text in list(self.failed.items())[:3]:
             print(f'line {number + 1}: {text}')
         print(
-            'all replicas applied exactly the acknowledged lines, once and in the same order'
+            'all nodes applied exactly the acknowledged lines, once and in the same order'
             if is_correct
-            else 'FAILED: the replicas did not apply exactly the acknowledged lines'
+            else 'FAILED: the nodes did not apply exactly the acknowledged lines'
         )
         return 0 if is_correct else 1
 
