@@ -412,8 +412,36 @@ def test_verification_replaces_the_finding_of_an_attempt():
         assert problems(leader) == []
 
 
-def test_stop_after_a_replay_with_other_results_leaves_the_way_back():
+def test_verification_that_skips_a_large_state_leaves_the_finding():
     with running(bank()) as simulation:
+        leader = simulation.leader
+        follower_of(simulation).restart_with(bank(5))
+        call(simulation, 'note', 600)
+        call(simulation, 'pay')
+        simulation.run(1)
+        with pytest.raises(SnapshotFailed, match='differ'):
+            agree(leader)
+        leader.call(leader.node.operations.verify(only_small=True)).result()
+        assert problems(leader) == ['state']
+
+
+def test_replay_of_a_part_of_an_interval_causes_no_doubt():
+    with running(bank(), 1) as simulation:
+        call(simulation, 'pay')
+        agree(simulation.leader)
+        call(simulation, 'pay')
+        simulation.run(4)
+        kill_all(simulation, bank())
+        status = simulation.leader.status
+        assert (status.commands_to_replay, status.no_agreed_snapshot) == (1, None)
+
+
+@pytest.mark.parametrize('has_snapshot', [False, True])
+def test_stop_after_a_replay_with_other_results_leaves_the_way_back(has_snapshot):
+    with running(bank()) as simulation:
+        if has_snapshot:
+            call(simulation, 'note', 1)
+            simulation.run(12)
         follower_of(simulation).crash()
         call(simulation, 'pay')
         simulation.run(4)

@@ -67,6 +67,11 @@ class Interval(Struct, frozen=True, array_like=True):
         """Return whether both cover the same entries."""
         return (self.start, self.end) == (other.start, other.end)
 
+    def find_differences(self, other: 'Interval') -> list[str]:
+        """Return the commands whose checksums differ, sorted."""
+        names = self.sums.keys() | other.sums.keys()
+        return sorted(name for name in names if self.sums.get(name) != other.sums.get(name))
+
 
 class OutcomeChecksums:
     """The checksums of one node.
@@ -76,6 +81,7 @@ class OutcomeChecksums:
     failures: which commands have failed. Only used if `has_failure_records`.
     changed_result: the end of the latest interval for which a replay has had other checksums than
         the log, and the name of such a command.
+    after_snapshot: the checksums from the restored snapshot to the end of its interval.
     uncompared: the names of the commands whose outcomes are left out.
     is_watched: `divergence` knows that there are outcomes to compare.
     on_outcome: called once there are new results and `is_watched` is False, which then turns True.
@@ -88,6 +94,7 @@ class OutcomeChecksums:
         self.results: defaultdict[str, list[Any]] = defaultdict(list)
         self.failures = Failures()
         self.changed_result = 0, ''
+        self.after_snapshot: Interval | None = None
         self.has_failure_records = False
         self.is_watched = True
         self.on_outcome: Callable[[], None] = lambda: None
@@ -182,6 +189,7 @@ class OutcomeChecksums:
         self.has_failure_records = protocol_version >= 4
         if index is None:  # the state was replaced
             self.changed_result = 0, ''
+            self.after_snapshot = None
         self._start = index
         self._batch_end = 0
         self.is_watched = False
@@ -198,7 +206,9 @@ class OutcomeChecksums:
         self._needs_record = not is_recorded and bool(self._sums)
         start, self._start = self._start, index
         sums, self._sums = self._sums, {}
-        if start is not None and sums:
+        if start is None:
+            self.after_snapshot = Interval(0, index, sums)
+        elif sums:
             self._ended.append(Interval(start, index, sums))
 
     @property
@@ -219,8 +229,7 @@ class OutcomeChecksums:
         """Return the commands whose checksums differ in `other`; [] if its range is unknown."""
         for own in self._ended:
             if own.has_range_of(other):
-                names = own.sums.keys() | other.sums.keys()
-                return sorted(name for name in names if own.sums.get(name) != other.sums.get(name))
+                return own.find_differences(other)
         return []
 
 

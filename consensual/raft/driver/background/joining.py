@@ -78,7 +78,8 @@ class Joining(Component):
         await sleep(0)  # an eager task would run before the core has the replies of this turn
         while (peer := self._find_unchecked()) is not None:
             self._checked_in_round[peer] = runtime.state.discovery.round
-            runtime.add_event(PeerFileChecked(peer, await directory.is_stray(peer)))
+            with suppress(RuntimeError):  # the system denies a thread: try again in the next round
+                runtime.add_event(PeerFileChecked(peer, await directory.is_stray(peer)))
         self._directory = directory
 
     def _find_unchecked(self) -> str | None:

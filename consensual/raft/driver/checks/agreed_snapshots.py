@@ -35,7 +35,7 @@ from consensual.raft.driver.checks.agreement import (
     read_marker,
 )
 from consensual.raft.driver.checks.digest import compute_digest
-from consensual.raft.driver.checks.verification import VERIFY
+from consensual.raft.driver.checks.verification import ANY_STATE, VERIFY
 from consensual.raft.driver.reports import MemberReports
 from consensual.raft.driver.requests.commands import CommandRequests
 from consensual.raft.driver.runtime import RaftRuntime
@@ -242,7 +242,7 @@ class AgreedSnapshots(Component):
         """Begin an attempt, or count a voter's answer."""
         if self._is_stopped or self._applier.machine.protocol_version < AGREED_SNAPSHOTS:
             return
-        if marker.action == VERIFY:
+        if marker.action == VERIFY and marker.parameters == ANY_STATE:
             self._states_differ = False  # the node that verifies reports what holds now
         match read_marker(marker):
             case Proposal() as proposal:

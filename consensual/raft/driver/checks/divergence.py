@@ -24,7 +24,7 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 from yarl import URL
 
-from consensual.raft.core.log import Command, is_marker
+from consensual.raft.core.log import MARKER_SESSION, Command, is_marker
 from consensual.raft.driver.apply.checksums import (
     INTERVALS_KEPT,
     Interval,
@@ -265,8 +265,10 @@ class Divergence(Component):
         if interval is None:
             return self._checksums.end_interval(self._applier.applied_index + 1)
         names = self._checksums.compare(interval)
-        if names and interval.end <= self._runtime.recovered_index:
-            self._checksums.changed_result = interval.end, names[0]
+        if interval.end <= self._runtime.recovered_index:
+            changed = names or self._compare_after_snapshot(interval)
+            if changed:
+                self._checksums.changed_result = interval.end, changed[0]
         now = self._runtime.loop.time()
         differing = {name for name in names if now >= self._compare_again_at.get(name, now)}
         if differing:
@@ -274,6 +276,22 @@ class Divergence(Component):
             self._disputed = [*self._disputed[-INTERVALS_KEPT:], interval]
             self._wake()
         return None
+
+    def _compare_after_snapshot(self, interval: Interval) -> list[str]:
+        """Return the commands that differ in the interval in which this node's replay has begun.
+
+        That can be compared only if the log shows that the snapshot covers none of its commands.
+        This is usual in a quiet cluster, where no later interval may have the same command.
+        """
+        own = self._checksums.after_snapshot
+        log = self._runtime.state.log
+        if own is None or own.end != interval.end or interval.start < log.base_index:
+            return []
+        for index in range(interval.start + 1, self._applier.restored_index + 1):
+            payload = log.entry_at(index).payload
+            if isinstance(payload, Command) and payload.session != MARKER_SESSION:
+                return []
+        return own.find_differences(interval)
 
     def _handle_failures(self, record: FailureRecord) -> None:
         is_recorded = record.end == self._applier.applied_count
