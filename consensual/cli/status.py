@@ -138,7 +138,7 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
         await asyncio.sleep(INTERVAL)
 
 
-def table(cluster: Status, *, shows_replay: bool) -> str:
+def table(cluster: Status, *, shows_replay: bool = True) -> str:
     """Return the status of the cluster as a table: a summary, a head, members, and problems."""
     rows = [HEAD, *(_row(status, cluster, shows_replay) for status in cluster['members'])]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
