@@ -193,7 +193,7 @@ async def main(directory: str, url: str, *peers: str) -> None:
             url,
             peers=peers,
             state=State(),
-            data=directory,
+            data=f'{directory}/{peers.index(url)}',  # a shared one gets another storage
             timeout=TIMEOUT,
             verify_every=math.inf,  # a new cluster would compare its nodes, by entries
         )

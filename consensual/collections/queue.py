@@ -199,7 +199,8 @@ class Queue(Generic[T]):
         It waits as `put` does, for room for one job. So it can exceed `max_size` and the quota by
         one call.
 
-        items: up to 1,000, within 1 MiB as JSON. More raise `InvalidParameters`.
+        items: a list of up to 1,000, within 1 MiB as JSON. Split a longer or larger one: it raises
+            `InvalidParameters` or `TooLarge`.
         priority, keep: for each of the jobs; see `put`.
 
         Raises `InvalidParameters` if the node's class overrides `put`, which this would bypass.

@@ -153,7 +153,8 @@ class Cluster(NodeHandle[S]):
     quota: bytes that all queues may hold together, or `math.inf`; the same on all nodes. Default:
         about a third of the smallest voter's memory, or a fifth with `data=None`; none on Windows.
     sender, receiver: your own transport; pass both or neither. `sender` is as in `Node.from_url`:
-        close it after `stop`. `receiver` is called with the node and returns its receiver, which
+        one for each node, which you close after `stop`.
+        `receiver` is called with the node and returns its receiver, which
         the cluster starts and stops. Then URLs can have any scheme, and the tokens, `tls` and
         `bind` are refused. `Client` and the command line need the built-in HTTP transport: use
         `state` and `node.operations` instead. See docs/guides/transport.md.
@@ -207,6 +208,7 @@ class Cluster(NodeHandle[S]):
         if sender is None and receiver is None:
             _check_built_in_transport(url, addresses, tls=tls, bind=bind, peers_dns=peers_dns)
         else:
+            _check_distinct(addresses)
             _check_own_transport(
                 sender,
                 receiver,
@@ -485,6 +487,20 @@ def _check_built_in_transport(
         raise InvalidParameters(
             f'tls does not match {url}: pass tls=TLS(…) for https addresses, and only for them'
         )
+
+
+def _check_distinct(peers: list[URL]) -> None:
+    """Raise `InvalidAddress` for peers with one id. Each would bootstrap a cluster of its own."""
+    from consensual.raft.validation import id_of  # noqa: PLC0415 - see above
+
+    by_id: dict[str, URL] = {}
+    for peer in peers:
+        first = by_id.setdefault(id_of(peer), peer)
+        if first != peer:
+            raise InvalidAddress(
+                f'{first} and {peer} would be the same node, because only host and port name a '
+                'node: give each one a host name or a port of its own'
+            )
 
 
 def _check_own_transport(sender: object, receiver: object, **http_options: object) -> None:

@@ -201,6 +201,8 @@ class Steps:
         await self._use_queue()
         if RELEASE >= 4:
             await self._use_release_4()
+        if RELEASE >= 5:
+            await self._use_release_5()
         async with self._cluster.lease(ttl=HOUR) as lease:
             await self._take_everything(lease, 'gone')
         await self._mark(office.permits.resize(7))
@@ -319,6 +321,17 @@ class Steps:
         await self._mark(office.force(1_100_000))
         peers = [self._cluster.node.url]
         await self._hold(Cluster('memory://r', peers=peers, state=Office(), data=None, voter=False))
+
+    async def _use_release_5(self) -> None:
+        """Call what workers call at the quota, after an outage, and under protocol version 4."""
+        tasks = self._office.tasks
+        async with self._cluster.lease(ttl=HOUR) as lease:
+            await self._mark(tasks.consensual_exchange([(lease, 0)], None, goes_on=True))
+            (number,) = tasks.taken[lease]
+            await self._mark(tasks.consensual_postpone(lease, 'no room', None))
+        await self._mark(tasks.consensual_acquit(number), tasks.consensual_expire(number))
+        await self._mark(tasks.cancel(number))  # or its short delay would end at any moment
+        await tasks.list_jobs(limit=1)
 
     async def _work(self, name: str, *, attempts: int = 1, **options: float) -> None:
         """Put a task, and let a worker make one attempt. That of 'running' never ends."""

@@ -64,6 +64,12 @@ class TestInVirtualTime:
             assert await cluster.state.add(1) == 2
 
 
+def test_nodes_that_differ_only_in_their_paths_are_refused() -> None:
+    urls = ['own://a/1.sock', 'own://a/2.sock']
+    with pytest.raises(InvalidAddress, match='same node'):
+        Cluster(urls[0], peers=urls, state=Counter(), data=None, **transport({}))
+
+
 @pytest.mark.more
 def test_host_and_port_name_the_file_of_a_blocking_cluster(tmp_path: Path) -> None:
     url = 'own://a:7/run/a.sock'
