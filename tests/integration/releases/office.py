@@ -326,7 +326,7 @@ class Steps:
         """Call what workers call at the quota, after an outage, and under protocol version 4."""
         tasks = self._office.tasks
         async with self._cluster.lease(ttl=HOUR) as lease:
-            await self._mark(tasks.consensual_exchange([(lease, 0)], None, goes_on=True))
+            await self._mark(tasks.consensual_exchange([], None, goes_on=False), tasks.claim(lease))
             (number,) = tasks.taken[lease]
             await self._mark(tasks.consensual_postpone(lease, 'no room', None))
         await self._mark(tasks.consensual_acquit(number), tasks.consensual_expire(number))
