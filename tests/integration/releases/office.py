@@ -233,7 +233,8 @@ class Steps:
             if frame.f_globals.get('__name__', '').startswith('consensual.collections.'):
                 names[frame.f_code.co_qualname] = inspect.getargs(frame.f_code).args
                 for kind in filter(inspect.isclass, frame.f_globals.values()):
-                    names[kind.__name__] = [*vars(kind), *inspect.get_annotations(kind)]
+                    if kind is not collections.Counter:  # which has the name of a part
+                        names[kind.__name__] = [*vars(kind), *inspect.get_annotations(kind)]
 
         sys.setprofile(note)
         await self.write()
