@@ -63,11 +63,14 @@ class Server:
         self._watch = connect(url, timeout)
         self._leases = {str(lease) for lease in LEASES}
         self._base = 1
+        self._is_watching = False
+        self._events: list[Body] = []
         last = _revision(self._ask(Request('kv/put', {'key': LAST})))
         # a negative revision is a compacted one only if the server has compacted any
         self._ask(Request('kv/compaction', {'revision': last}))
         self._base = _revision(self._ask(Request('kv/deleterange', EVERYTHING)))
         self._watch.send([('watch', to_json({'create_request': {**EVERYTHING, 'prev_kv': True}}))])
+        self._watched_revision = self._base
         self._is_watching = self._watch.read_head() == 200 and bool(self._watch.read_message())
 
     def close(self) -> None:
@@ -103,7 +106,20 @@ class Server:
         return [from_json(answer, base) for answer in answers], from_json(events, base)
 
     def _ask_all(self, requests: Sequence[Request]) -> list[Answer]:
-        """Send requests in one go; return their answers."""
+        """Send requests; return their answers. A compaction waits for the events before it.
+
+        etcd looks up the `prev_kv` of an event when it sends that, and omits a compacted one.
+        """
+        answers: list[Answer] = []
+        for position, request in enumerate(requests):
+            if request.path == 'kv/compaction' and self._is_watching:
+                read = Request('kv/range', {'key': LAST})
+                *earlier, latest = self._ask_at_once([*requests[len(answers) : position], read])
+                answers += earlier
+                self._receive_events(_revision(latest))
+        return answers + self._ask_at_once(requests[len(answers) :])
+
+    def _ask_at_once(self, requests: Sequence[Request]) -> list[Answer]:
         self._connection.send([(path, to_json(body, self._base)) for path, body in requests])
         return [self._connection.receive() for _ in requests]
 
@@ -160,15 +176,20 @@ class Server:
 
     def _read_events(self, first: int, last: int) -> list[Body]:
         """Return the events after the first revision, up to the last one."""
-        events: list[Body] = []
-        while self._is_watching:
+        self._receive_events(last)
+        if not self._is_watching:
+            return [{'error': 'the watch of all keys has ended, or has never begun'}]
+        events, self._events = self._events, []
+        return [event for event in events if first < _modified(event) <= last]
+
+    def _receive_events(self, revision: int) -> None:
+        """Wait until the watch of all keys has reached a revision, or has ended."""
+        while self._is_watching and self._watched_revision < revision:
             message = self._watch.read_message()
             self._is_watching = isinstance(message, dict) and 'result' in message
-            if self._is_watching:
-                events += message['result'].get('events', ())
-            if events and _modified(events[-1]) >= last:
-                return [event for event in events if first < _modified(event) <= last]
-        return [{'error': 'the watch of all keys has ended, or has never begun'}]
+            if self._is_watching and (events := message['result'].get('events')):
+                self._events += events
+                self._watched_revision = _modified(events[-1])
 
 
 def connect(url: str, timeout: float) -> Connection | GrpcConnection:

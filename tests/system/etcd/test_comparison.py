@@ -57,7 +57,7 @@ def test_consensual_gives_the_answers_of_etcd(consensual: Server) -> None:
         etcd = Server(url, timeout=30)
         difference = find_difference(etcd, consensual, count=settings().max_examples)
         etcd.close()
-    assert difference is None
+    assert difference is None, str(difference)
 
 
 @pytest.mark.more
@@ -66,7 +66,8 @@ def test_consensual_gives_the_answers_of_etcd_by_grpc() -> None:
     with running_etcd('grpc') as etcd_url, running_consensual('grpc') as url:
         etcd, other = Server(etcd_url, timeout=30), Server(url, timeout=30)
         try:
-            assert find_difference(etcd, other, count=settings().max_examples) is None
+            difference = find_difference(etcd, other, count=settings().max_examples)
+            assert difference is None, str(difference)
             for name, steps in WATCHES.items():
                 if name != 'a watch of an unknown filter':  # protobuf cannot encode its name
                     compare(steps, etcd, other)
@@ -88,7 +89,8 @@ def test_locks_and_elections_by_json_have_the_answers_of_etcd(consensual: Server
 def test_pages_between_writes_and_compactions_are_those_of_etcd(consensual: Server) -> None:
     with running_etcd() as url, closing(Server(url, timeout=30)) as etcd:
         count = settings().max_examples
-        assert find_difference(etcd, consensual, count=count, drawn=with_pages()) is None
+        difference = find_difference(etcd, consensual, count=count, drawn=with_pages())
+    assert difference is None, str(difference)
 
 
 @pytest.mark.long
@@ -96,7 +98,8 @@ def test_pages_between_writes_and_compactions_are_those_of_etcd(consensual: Serv
 @pytest.mark.parametrize('scheme', ['http', 'grpc'])
 def test_answers_and_events_in_an_outage_are_those_of_etcd(scheme: str) -> None:
     with running_pair('etcd', scheme) as etcd, running_pair('consensual', scheme) as other:
-        assert find_difference(etcd, other, count=5, drawn=with_outage()) is None
+        difference = find_difference(etcd, other, count=5, drawn=with_outage())
+    assert difference is None, str(difference)
 
 
 @pytest.mark.more
