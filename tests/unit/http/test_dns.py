@@ -5,6 +5,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from threading import Event
+from threading import enumerate as list_threads
 from typing import Any
 
 import pytest
@@ -40,8 +41,12 @@ class SlowNameServer:
 def name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowNameServer]:
     server = SlowNameServer()
     resolve_names(monkeypatch, server.resolve)
+    earlier = list_threads()
     yield server
-    server.may_answer.set()  # or the threads would never end
+    server.may_answer.set()
+    for thread in list_threads():
+        if thread not in earlier and thread.name == 'consensual job':
+            thread.join()  # or the next test could share its lookup
 
 
 async def find(host: str) -> list[object]:
