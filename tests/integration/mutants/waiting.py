@@ -90,8 +90,8 @@ WAITING = (
         'timer_with_a_key_replaces_any_other',
         Edit(
             'schedule/state.py',
-            'None if key is None else self._timers_by_key.get(key)',
-            'None if key is None else self._timers_by_key.get(key, self._timers.first)',
+            '(timer := self._timers_by_key.get(key))',
+            '(timer := self._timers_by_key.get(key, self._timers.first))',
         ),
         'a timer runs unless its own key replaces or cancels it',
         100,
@@ -141,6 +141,20 @@ SCHEDULED = (
         killed_by=(
             'tests/unit/raft/schedule/test_leases.py',
             'test_holder_that_is_cut_off_is_cancelled_before_the_cluster_ends_its_lease',
+        ),
+    ),
+    Mutant(
+        'timer_with_a_new_key_ignores_the_limits',
+        Edit(
+            'schedule/state.py',
+            'None if key is None else self._timers_by_key.get(key)',
+            'None if key is None else self._timers_by_key.get(key, self._timers.first)',
+        ),
+        'only a timer with the same key makes room for another',
+        0,
+        killed_by=(
+            'tests/unit/raft/schedule/test_timers.py',
+            'test_timer_beyond_a_limit_is_refused_but_one_can_be_replaced',
         ),
     ),
     Mutant(
