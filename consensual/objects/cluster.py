@@ -7,6 +7,7 @@ from asyncio import AbstractEventLoop, CancelledError, get_running_loop, shield,
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from inspect import iscoroutinefunction
 from numbers import Real
 from pathlib import Path
 from threading import Lock
@@ -200,7 +201,7 @@ class Cluster(NodeHandle[S]):
         from consensual.objects.preparation import Preparation  # noqa: PLC0415
         from consensual.objects.quota_keeper import make_quota_keeper  # noqa: PLC0415
         from consensual.raft.duties import Duties  # noqa: PLC0415
-        from consensual.raft.validation import check_timeout  # noqa: PLC0415
+        from consensual.raft.validation import check_timeout, find_same_node  # noqa: PLC0415
 
         if peers_dns is not None and peers:
             raise InvalidParameters('peers_dns replaces peers: pass only one of them')
@@ -208,7 +209,8 @@ class Cluster(NodeHandle[S]):
         if sender is None and receiver is None:
             _check_built_in_transport(url, addresses, tls=tls, bind=bind, peers_dns=peers_dns)
         else:
-            _check_distinct(addresses)
+            if (conflict := find_same_node(addresses)) is not None:
+                raise InvalidAddress(conflict)
             _check_own_transport(
                 sender,
                 receiver,
@@ -489,20 +491,6 @@ def _check_built_in_transport(
         )
 
 
-def _check_distinct(peers: list[URL]) -> None:
-    """Raise `InvalidAddress` for peers with one id. Each would bootstrap a cluster of its own."""
-    from consensual.raft.validation import id_of  # noqa: PLC0415 - see above
-
-    by_id: dict[str, URL] = {}
-    for peer in peers:
-        first = by_id.setdefault(id_of(peer), peer)
-        if first != peer:
-            raise InvalidAddress(
-                f'{first} and {peer} would be the same node, because only host and port name a '
-                'node: give each one a host name or a port of its own'
-            )
-
-
 def _check_own_transport(sender: object, receiver: object, **http_options: object) -> None:
     """Raise `InvalidParameters` for an incomplete transport, or an option that it would ignore."""
     if sender is None or receiver is None:
@@ -513,6 +501,11 @@ def _check_own_transport(sender: object, receiver: object, **http_options: objec
         raise InvalidParameters(
             f'invalid receiver {receiver!r}: pass what makes the receiver for a node, such as its '
             'class'
+        )
+    if iscoroutinefunction(receiver):
+        raise InvalidParameters(
+            f'invalid receiver {receiver!r}: it is not awaited. Pass a class or a plain function, '
+            "and listen in the receiver's start()"
         )
     if ignored := [name for name, value in http_options.items() if value is not None]:
         raise InvalidParameters(

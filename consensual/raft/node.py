@@ -78,6 +78,7 @@ from consensual.raft.validation import (
     check_storage,
     check_timeout,
     check_voter,
+    find_same_node,
     peers_of,
     settings_of,
     with_membership,
@@ -253,6 +254,9 @@ class Node:
         handlers = collect_processors(processors, state_machine)
         check_voter(voter)
         members = () if callable(peers) else peers_of(peers, address, voter=voter)
+        logger = logger or logging.getLogger('consensual')
+        if not callable(peers) and (conflict := find_same_node(peers)) is not None:
+            logger.warning('%s', conflict)  # no error: a correct list may name one node twice
         program = describe(processors, state_machine, changes)
         settings = with_membership(
             settings_of(heartbeat, election_timeout, snapshot_every, members, program, hold=hold),
@@ -271,7 +275,7 @@ class Node:
             storage=MemoryStorage() if storage is None else check_storage(storage),
             recorder=recorder,
             settings=with_retired(settings, retired),
-            logger=logger or logging.getLogger('consensual'),
+            logger=logger,
             loop=loop,
             random=Random() if random is None else random,  # noqa: S311 - not used for secrets
             may_fork=may_fork,

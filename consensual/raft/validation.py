@@ -166,6 +166,19 @@ def peers_of(urls: Collection[AnyURL], me: Address, *, voter: bool = True) -> tu
     return tuple(peers.values())
 
 
+def find_same_node(urls: Collection[AnyURL]) -> str | None:
+    """Return a message about two different URLs with one id; None if there are none."""
+    by_id: dict[str, URL] = {}
+    for url in map(URL, urls):
+        first = by_id.setdefault(id_of(url), url)
+        if first != url:
+            return (
+                f'{first} and {url} are the same node, because only host and port name a node. '
+                'Two such nodes can form separate clusters: give each its own host name or port'
+            )
+    return None
+
+
 def check_storage(storage: Storage) -> Storage:
     """Return the storage. Raises `InvalidParameters` if it is not one, for example a file name."""
     if not hasattr(storage, 'load'):

@@ -64,6 +64,15 @@ class TestInVirtualTime:
             assert await cluster.state.add(1) == 2
 
 
+def test_async_function_as_the_receiver_is_refused() -> None:
+    async def make_receiver(_):
+        pytest.fail('nobody awaits it')
+
+    options = transport({}) | {'receiver': make_receiver}
+    with pytest.raises(InvalidParameters, match='not awaited'):
+        Cluster('own://a', peers=['own://a'], state=Counter(), data=None, **options)
+
+
 def test_nodes_that_differ_only_in_their_paths_are_refused() -> None:
     urls = ['own://a/1.sock', 'own://a/2.sock']
     with pytest.raises(InvalidAddress, match='same node'):

@@ -267,6 +267,15 @@ async def test_node_must_be_one_of_its_peers() -> None:
         Cluster().make('a', peers=urls_of('bc'))
 
 
+@pytest.mark.parametrize(('path', 'warnings'), [('', 0), ('/', 0), ('/second', 1)])
+async def test_different_peers_with_one_host_and_port_get_a_warning(
+    caplog: pytest.LogCaptureFixture, path: str, warnings: int
+) -> None:
+    (url,) = urls_of('a')
+    Cluster().make('a', peers=[url, f'{url}{path}'])
+    assert caplog.text.count('the same node') == warnings
+
+
 async def test_solo_ends_the_founding() -> None:
     """A node that goes solo leads an open cluster of its own."""
     async with Cluster('', peers=urls_of('ab')) as cluster:
