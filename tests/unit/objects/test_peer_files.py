@@ -23,6 +23,7 @@ from consensual.raft.records import (
 )
 from consensual.storage import SQLiteStorage
 from consensual.storage.backup import write_backup
+from consensual.storage.sqlite.peer_files import StorageBesidePeers
 from tests.support.waiting import until
 from tests.unit.objects.clusters import LIMIT, PEERS
 
@@ -124,6 +125,23 @@ async def test_files_of_nodes_that_were_in_no_cluster_are_no_obstacle(tmp_path: 
     async with running(tmp_path, '12'):
         pass
     assert await run_and_add(tmp_path, '213', 1) == 1
+
+
+async def test_file_is_checked_again_after_a_thread_was_denied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    denials = []
+
+    async def deny_once(*_: object) -> bool:
+        monkeypatch.undo()
+        denials.append(RuntimeError("can't start new thread"))
+        raise denials[0]
+
+    async with running(tmp_path, '12'):
+        pass
+    monkeypatch.setattr(StorageBesidePeers, 'is_stray', deny_once)
+    assert await run_and_add(tmp_path, '213', 1) == 1
+    assert denials
 
 
 async def test_file_of_a_cluster_that_never_opened_is_no_obstacle(tmp_path: Path) -> None:
