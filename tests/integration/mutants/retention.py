@@ -49,7 +49,7 @@ RETAINED = (
         0,
         killed_by=(
             'tests/unit/simulation/test_retained_results.py',
-            'test_commands_are_applied_once_while_results_are_given_up',
+            'test_command_after_the_results_that_were_given_up_is_still_applied',
         ),
     ),
     Mutant(

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from consensual.raft.core.log import Command
-from consensual.raft.core.sessions import Sessions
+from consensual.raft.core.sessions import Sessions, acknowledge
 from consensual.raft.driver.background import results
 from consensual.raft.driver.background.results import KeptSize
 from consensual.testing.simulation.simulation import Simulation
@@ -24,18 +24,26 @@ def test_commands_are_applied_once_while_results_are_given_up(
     """Nodes crash and send commands again, and the leader gives up each result at once."""
     given_up: list[int] = []
 
-    def acknowledge(session: int, newest: int) -> Command:
+    def record(session: int, newest: int) -> Command:
         given_up.append(session)
-        return original(session, newest)
+        return acknowledge(session, newest)
 
-    original = results.acknowledge
-    monkeypatch.setattr(results, 'acknowledge', acknowledge)
+    monkeypatch.setattr(results, 'acknowledge', record)
     monkeypatch.setattr(results, 'COUNTED_SIZE', 0)
     plan = draw_plan(seed, 10.0, has_stress=False)
     simulation = plan.simulate()
     simulation.world.limits = {'result_limit': 0}
     assert run_plan(plan, simulation=simulation).broken == []
     assert given_up
+
+
+def test_command_after_the_results_that_were_given_up_is_still_applied() -> None:
+    sessions: Sessions[str] = Sessions()
+    sessions.restore(1, 0, {0: 'first', 1: 'second'})
+    assert sessions.find(acknowledge(1, newest=1)) is None
+    assert sessions.by_id[1].outcomes == {}
+    assert sessions.find(Command(1, 1, 0, 'echo', 'null')) is None
+    assert sessions.find(Command(1, 2, 0, 'echo', 'null')) is sessions.by_id[1]
 
 
 class Echo:

@@ -125,19 +125,31 @@ def test_answers_count_only_for_the_configuration_for_which_they_were_collected(
     assert in_use(leader) == P
 
 
-def test_two_branches_do_not_come_into_use():
-    """Each of the two programs has a command that the other one lacks."""
-    leader = leading(Q, P)
-    other = program('rent', 'sell')
-    report(leader, Q, other, Q)
+@pytest.mark.parametrize(
+    ('own', 'other'),
+    [
+        (Q, program('rent', 'sell')),
+        (program('sell', changes=('fee',)), program('sell', changes=('tax',))),
+    ],
+    ids=['commands', 'flags'],
+)
+def test_two_branches_do_not_come_into_use(own, other):
+    """Each of the two programs has something that the other one lacks."""
+    leader = leading(own, P)
+    report(leader, own, other, own)
     assert in_use(leader) == P
 
 
 @pytest.mark.parametrize('earlier', [P, program('rent', 'sell')])
-def test_program_never_loses_what_was_in_use(earlier):
-    leader = leading(program('buy', 'rent', 'sell'), Q)
+@pytest.mark.parametrize(
+    'used',
+    [Q, program('sell', changes=('fee',)), program('sell', release=3)],
+    ids=['command', 'flag', 'protocol'],
+)
+def test_program_never_loses_what_was_in_use(used, earlier):
+    leader = leading(program('buy', 'rent', 'sell', release=3, changes=('fee',)), used)
     report(leader, earlier, earlier, earlier)
-    assert in_use(leader) == Q
+    assert in_use(leader) == used
 
 
 def test_release_comes_into_use_a_day_after_the_last_start():
