@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from textwrap import dedent
 
 import pytest
 
@@ -111,6 +112,51 @@ def test_excerpt_that_differs_from_its_program_fails(tmp_path: Path) -> None:
 def test_terminal_that_does_not_print_what_is_shown_fails(command: str, tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match='goodbye'):
         follow(f'```console title="Terminal 1"\n$ {command}\nhello\n```', tmp_path)
+
+
+@pytest.mark.more
+def test_prompt_keeps_its_names_and_tasks_and_imports_files_of_the_page(tmp_path: Path) -> None:
+    page = """
+        ```pycon
+        >>> event = asyncio.Event()
+        >>> task = asyncio.create_task(event.wait())
+        ```
+        ```python
+        # answer.py
+        VALUE = 42
+        ```
+        ```pycon
+        >>> from answer import VALUE
+        >>> event.set()
+        >>> await task, VALUE, object()
+        (True, 42, <object …>)
+        >>> asyncio.Queue().get_nowait()
+        QueueEmpty
+        >>> {}['key']
+        Traceback (most recent call last):
+          ...
+        KeyError: 'key'
+        ```
+    """
+    follow(dedent(page), tmp_path)
+
+
+@pytest.mark.more
+@pytest.mark.parametrize(
+    'block',
+    [
+        '>>> 1000\n1001',
+        '>>> 1',
+        '>>> 1 / 0',
+        '>>> 1 / 0\n…',
+        '>>> 1 / 0\nKeyError: …',
+        '>>> 1 / 0\nZeroDivisionError: overflow',
+        '>>> None\nKeyError: …',
+    ],
+)
+def test_prompt_that_does_not_print_what_is_shown_fails(block: str, tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match='The page shows'):
+        follow(f'```pycon\n{block}\n```', tmp_path)
 
 
 @dataclass
