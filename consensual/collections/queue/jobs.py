@@ -138,7 +138,10 @@ RETURNED = Outcome('returned')
 UNREADABLE = Outcome('unreadable')
 
 LEASE_ENDED = 'its lease has ended: the worker died or was cut off, or left take() by an exception'
-"""The error of an attempt that has lost its lease."""
+"""The error of an attempt that has lost its lease.
+
+Do not reword it without a new protocol version: each node stores this text with the job, and its
+length counts towards the quota."""
 
 
 @dataclass(slots=True)
