@@ -28,7 +28,7 @@ from msgspec.structs import replace
 from consensual.raft.schema import compatibility
 
 RELEASE = 6
-"""The protocol version of this release.
+"""The protocol version of this release. Several releases may have the same one.
 
 `consensual N` names all that protocol version N changes in messages, entries, state and files.
 """

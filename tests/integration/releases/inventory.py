@@ -49,23 +49,27 @@ OWN = 'Program.release', 'NodeStatus.version'
 """Fields whose defaults name the present release. The list does not contain these defaults."""
 
 REQUESTS = {type_: f'request {kind:d}' for kind, type_ in messages.REQUEST_TYPES.items()}
-ROOTS = (
-    *REQUESTS,
-    *get_args(messages.Reply),
+STORED_ROOTS = (
     Entry,
     StoredSession,
     *get_args(StoredRecord),
-    MemberReport,
     FailureRecord,
     divergence.RightState,
     agreement.Proposal,
     agreement.Answer,
-    NodeStatus,
     Transaction,
+)
+"""The records that contain all others of logs, snapshots and files."""
+
+SENT_ROOTS = (
+    *REQUESTS,
+    *get_args(messages.Reply),
+    MemberReport,
+    NodeStatus,
     *get_args(protocol.Request),
     protocol.Answers,
 )
-"""The records that contain all others."""
+"""The records that contain all others of messages and of the status."""
 
 
 class Counter:
@@ -97,6 +101,16 @@ def subtract(left: Inventory, right: Inventory) -> Inventory:
         for name, items in left.items()
     }
     return {name: items for name, items in rest.items() if items}
+
+
+def find_needs_of_activation(added: Inventory, earlier: Inventory) -> Inventory:
+    """Return the additions that need a new protocol version.
+
+    That is everything except fields of known records that are sent, and never stored.
+    """
+    only_sent = dict(_records(*SENT_ROOTS)).keys() - dict(_records(*STORED_ROOTS)).keys()
+    free = only_sent & earlier.keys()
+    return {name: items for name, items in added.items() if name not in free}
 
 
 def to_toml(inventory: Inventory) -> str:
@@ -137,7 +151,7 @@ def take_inventory() -> Inventory:
         ),
         'queries of KeyValueStore': [*KeyValueStore().queries],
         'queries of Lock': [*Lock().queries],
-        **dict(_records()),
+        **dict(_records(*SENT_ROOTS, *STORED_ROOTS)),
     }
 
 
@@ -156,8 +170,8 @@ def _commands(processors: Mapping[str, Any]) -> list[str]:
     return found
 
 
-def _records() -> Iterator[tuple[str, list[str]]]:
-    waiting, seen = [*ROOTS][::-1], set[Any]()
+def _records(*roots: Any) -> Iterator[tuple[str, list[str]]]:
+    waiting, seen = [*roots][::-1], set[Any]()
     while waiting:
         record = waiting.pop()
         if record in seen:

@@ -203,6 +203,8 @@ class Steps:
             await self._use_release_4()
         if RELEASE >= 5:
             await self._use_release_5()
+        if RELEASE >= 6:
+            await self._mark(office.tasks.put_many(['first', 'second'], priority=9, keep=HOUR))
         async with self._cluster.lease(ttl=HOUR) as lease:
             await self._take_everything(lease, 'gone')
         await self._mark(office.permits.resize(7))

@@ -3,9 +3,14 @@
 `releases.toml` lists it. CONTRIBUTING.md says what to do if one of these tests fails.
 """
 
+from itertools import pairwise
+
+import pytest
+
 from consensual.raft.core.versions import RELEASE
 from tests.integration.releases.inventory import (
     Inventory,
+    find_needs_of_activation,
     read_releases,
     subtract,
     sum_up,
@@ -17,7 +22,44 @@ PRESENT = take_inventory()
 
 
 def test_list_ends_with_the_release_in_development() -> None:
-    assert [*RELEASES] == [*range(RELEASE + 1)]
+    *released, in_development = RELEASES.values()
+    assert [*RELEASES] == [*range(len(RELEASES))]
+    assert all({'commit', 'data'} <= release.keys() for release in released)
+    assert in_development['protocol'] == RELEASE
+
+
+def test_release_keeps_the_protocol_version_or_has_the_next_one() -> None:
+    protocols = [release['protocol'] for release in RELEASES.values()]
+    assert {later - earlier for earlier, later in pairwise(protocols)} <= {0, 1}
+
+
+def test_release_that_keeps_the_protocol_version_stores_nothing_new() -> None:
+    """It is active at once, and the release before must still open its files."""
+    for number, release in RELEASES.items():
+        if number and release['protocol'] == RELEASES[number - 1]['protocol']:
+            earlier = sum_up({it: RELEASES[it] for it in range(number)})
+            assert find_needs_of_activation(sum_up({number: release}), earlier) == {}
+
+
+@pytest.mark.parametrize(
+    ('name', 'needs_activation'),
+    [
+        ('ReadIndex', False),
+        ('NodeStatus', False),
+        ('client Failure', False),
+        ('Member', True),  # which is sent, too
+        ('StoredOutcome', True),
+        ('FailureRecord', True),
+        ('file formats', True),
+        ('commands of Lock', True),
+        ('NewRequest', True),
+    ],
+)
+def test_only_fields_that_are_never_stored_need_no_activation(
+    name: str, needs_activation: bool
+) -> None:
+    added = {name: ['new: int = 0']}
+    assert find_needs_of_activation(added, PRESENT) == (added if needs_activation else {})
 
 
 def test_everything_in_the_code_belongs_to_a_release() -> None:

@@ -42,13 +42,24 @@ except ConsensualError:
     print('refused')
 """
 
+PROTOCOLS = {
+    it['commit']: it['protocol']
+    for it in read_releases().values()
+    if 'commit' in it and it['protocol'] >= 4
+}
 
-@pytest.mark.parametrize('release', range(4, RELEASE))
-def test_earlier_release_opens_the_files_until_the_activation(release: int, tmp_path: Path) -> None:
+
+@pytest.mark.parametrize(('commit', 'protocol'), PROTOCOLS.items())
+def test_earlier_release_opens_the_files_until_a_later_protocol_is_activated(
+    commit: str, protocol: int, tmp_path: Path
+) -> None:
     def run(code: Path, *steps: str) -> str:
         return run_with(code, '-c', PROGRAM, tmp_path / 'data', *steps).strip()
 
-    old = check_out(read_releases()[release]['commit'], tmp_path / 'code', 'consensual')
-    assert [run(old), run(ROOT), run(old)] == [f'{n} consensual {release}' for n in (1, 2, 3)]
+    old = check_out(commit, tmp_path / 'code', 'consensual')
+    assert [run(old), run(ROOT), run(old)] == [f'{n} consensual {protocol}' for n in (1, 2, 3)]
     assert run(ROOT, 'upgrade', 'take_agreed_snapshot') == f'4 consensual {RELEASE}'
-    assert [run(old), run(ROOT)] == ['refused', f'5 consensual {RELEASE}']
+    if protocol == RELEASE:
+        assert [run(old), run(ROOT)] == [f'{n} consensual {RELEASE}' for n in (5, 6)]
+    else:
+        assert [run(old), run(ROOT)] == ['refused', f'5 consensual {RELEASE}']
