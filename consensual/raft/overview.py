@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec import Struct, field
 
+from consensual.raft.core.versions import Program
+
 LOCKS_SHOWN = 50
 """Maximum number of locks in an overview."""
 
@@ -131,6 +133,9 @@ class Overview(Struct, frozen=True):
         in one process that wait for the same condition count as one.
     waiters: the callers in the process of this node that wait for a condition.
     time: the cluster's clock, as in `Context.time`; None on a stopped node.
+    program, is_held: the node's version, and whether it was started with `hold`, as in
+        `MemberReport`.
+    active_program: the version that is active in the cluster; None if the node knows of none.
     """
 
     parts: list[PartOverview] = field(default_factory=list)
@@ -143,6 +148,9 @@ class Overview(Struct, frozen=True):
     watches: int = 0
     waiters: int = 0
     time: float | None = None
+    program: Program | None = None
+    active_program: Program | None = None
+    is_held: bool = False
 
     def rows(self) -> list[tuple[str, str]]:
         """Return what there is, apart from the methods: a name and a description for each line."""
