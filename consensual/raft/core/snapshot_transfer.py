@@ -20,7 +20,8 @@ class UnreadChunk(InstallSnapshot, frozen=True, kw_only=True):
     def complete(self, data: bytes) -> InstallSnapshot:
         """Return the message to send."""
         fields = {name: getattr(self, name) for name in InstallSnapshot.__struct_fields__}
-        return InstallSnapshot(**fields | {'data': data, 'data_checksum': crc32(data)})
+        fields.update(data=data, data_checksum=crc32(data))
+        return InstallSnapshot(**fields)
 
 
 @dataclass(slots=True, eq=False)

@@ -134,7 +134,8 @@ async def _load_each(suite: Any, name: str, files: Files, damages: Sequence[Dama
 async def _load(suite: Any, name: str) -> Stored | None:
     storage = await result_of(suite.open(name))
     try:
-        return await result_of(storage.load())
+        stored: Stored | None = await result_of(storage.load())
+        return stored
     finally:
         with suppress(Exception):  # after an error, it can be in any state
             await result_of(storage.close())
