@@ -2,16 +2,21 @@
 
 Each member is queried directly, by `GET /status`. So the result does not depend on a majority, on
 the connections between the members, or on the version of this library that they run.
+
+The exception is a port beside another transport. The URLs of the members then belong to that
+transport, and must get neither a request nor a token. So the node with the port asks the members
+over its transport, and relays their status.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from yarl import URL
 
 from consensual._net.limits import MAX_LAG
-from consensual.cli.rest_client import RequestError, RestClient
+from consensual.cli.config import node_url
+from consensual.cli.rest_client import MISUSED, RequestError, RestClient
 
 TIMEOUT = 3.0
 """Seconds to wait for the status of a member; after that, the member is reported with an error."""
@@ -29,16 +34,16 @@ async def fetch_cluster(client: RestClient, timeout: float) -> Status:
     client: has the URLs of one or more nodes. The first node that can be reached lists the members.
         The same client then queries each of the other members.
     timeout: seconds to wait for each response. The status of a member that does not respond has
-        only the fields `url` and `error`.
+        only the fields `url` and `error`. A relayed status also has `via`: the first node's id.
 
     Raises `RequestError` if none of the client's nodes can be reached.
     """
-    first = await client.ask('GET', '/status', timeout=timeout)
-    # The members are voters, learners and replicas. A node that is not in a cluster has none: show
-    # only that node.
+    first = await client.ask('GET', '/status', timeout=timeout, members='true')
     replicas = first.get('replicas', [])  # older versions do not have them
-    urls = [*dict.fromkeys([*first['voters'], *first['learners'], *replicas])] or [first['url']]
-    statuses = await asyncio.gather(*(_status_of(client, url, first, timeout) for url in urls))
+    statuses = first.get('members')
+    if statuses is None:
+        urls = _member_urls(first)
+        statuses = await asyncio.gather(*(_status_of(client, url, first, timeout) for url in urls))
     responses = [status for status in statuses if 'error' not in status]
     # The first node may have an old configuration, with members that were detached since then or
     # are in another cluster now. Their status does not show which node leads this cluster.
@@ -57,13 +62,70 @@ async def fetch_cluster(client: RestClient, timeout: float) -> Status:
     }
 
 
+def _member_urls(status: Status) -> list[str]:
+    """Return the voters, learners and replicas; only the node itself if it is in no cluster."""
+    urls = [*status['voters'], *status['learners'], *status.get('replicas', ())]
+    return [*dict.fromkeys(urls)] or [status['url']]
+
+
+async def fetch_learners(client: RestClient) -> list[Status]:
+    """Return the status of each new member that is catching up, if it responds.
+
+    Raises `RequestError` if none of the client's nodes can be reached.
+    """
+    first = await client.ask('GET', '/status', members='true')
+    learners = first['learners']
+    if 'members' in first:
+        statuses = [
+            status
+            for status in first['members']
+            if any(is_same(url, status['url']) for url in learners)
+        ]
+    else:
+        statuses = [await _status_of(client, url, first, TIMEOUT) for url in learners]
+    return [status for status in statuses if 'error' not in status]
+
+
+async def check_members(client: RestClient, urls: Iterable[URL]) -> None:
+    """Raise `RequestError` for a URL from `member_argument` that does not suit the cluster.
+
+    The built-in transport ignores a mistyped scheme, and the cluster would store it. So any URL
+    that is not of that transport needs a member with the same scheme.
+    """
+    status = None
+    for url in urls:
+        try:
+            node_url(str(url))
+        except ValueError as error:
+            if status is None:
+                status = await client.ask('GET', '/status')
+            _check_other_transport(url, status, str(error))
+
+
+def _check_other_transport(url: URL, status: Status, objection: str) -> None:
+    """Raise `RequestError` unless the cluster of the node with that status has such URLs.
+
+    objection: why the built-in transport does not take the URL.
+    """
+    members = [*map(URL, _member_urls(status))]
+    if url.scheme in ('http', 'https'):  # it has a path, as a route in a web application may
+        is_suitable = not status.get('accepts_peers', True)
+    else:
+        is_suitable = any(member.scheme == url.scheme for member in members)
+    if is_suitable:
+        return
+    if members[0].scheme not in ('http', 'https'):
+        objection = f"invalid node URL '{url}': the members have URLs such as {members[0]}"
+    raise RequestError(objection, MISUSED)
+
+
 def _problems_of(statuses: list[Status]) -> list[dict[str, str]]:
     """Return what the members report, each problem once, and the members that do not respond."""
     problems = {}
     for status in statuses:
         if 'error' in status:
-            text = f'{status["url"]} does not respond to this command.'
-            advice = 'Check that it runs, and that this host reaches it.'
+            text = f'{status["url"]} does not respond to {status.get("via", "this command")}.'
+            advice = f'Check that it runs, and that {status.get("via", "this host")} reaches it.'
             problems[text] = {'kind': 'unreachable', 'text': text, 'advice': advice}
         for problem in status.get('problems', ()):  # older versions do not have them
             problems[problem['text']] = problem
@@ -99,7 +161,7 @@ async def wait_for_cluster(
         async with asyncio.timeout(timeout):
             while True:
                 try:
-                    reason = why_not(await fetch_cluster(client, TIMEOUT))
+                    reason = why_not(await fetch_cluster(client, min(TIMEOUT, timeout)))
                 except RequestError as error:
                     if error.status == final_status:
                         raise

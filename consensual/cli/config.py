@@ -36,7 +36,7 @@ from consensual.cli.text_input import (
 )
 from consensual.machines.kv.history import Retention
 from consensual.raft.errors import InvalidParameters
-from consensual.raft.validation import hide_credentials
+from consensual.raft.validation import address_of, hide_credentials
 from consensual.tls import TLS
 
 T = TypeVar('T')
@@ -89,6 +89,19 @@ def node_url(text: str) -> URL:
 
 url_argument = as_argument(node_url)
 """Return the URL of a node, like `node_url`. A type for argparse."""
+
+
+@as_argument
+def member_argument(text: str) -> URL:
+    """Return the URL of a member, which may be of any transport. A type for argparse.
+
+    Only the cluster knows its transport, so pass the result to `cluster_status.check_members`.
+    """
+    try:
+        address_of(typed(text))
+    except ValueError:
+        return node_url(text)  # raises, with the advice for the built-in transport
+    return URL(text)
 
 
 def _ip_address_of(url: URL) -> IPv4Address | IPv6Address | None:

@@ -52,12 +52,18 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
 async def fetch_application(client: RestClient, cluster: Status, timeout: float) -> Overview | None:
     """Return the overview of the most advanced member, with the waiting calls of all members.
 
-    Returns None if no member has one. Earlier releases do not.
+    Returns None if no member has one. Earlier releases do not. If the status of the members was
+    relayed, only the node that has relayed it is asked: the ports of the others are not known.
     """
 
     async def fetch(member: Status) -> Overview | None:
         try:
-            found = await client.ask_one(URL(member['url']), 'GET', PATH, timeout=timeout)
+            if 'via' not in member:
+                found = await client.ask_one(URL(member['url']), 'GET', PATH, timeout=timeout)
+            elif member['via'] == member['id']:
+                found = await client.ask('GET', PATH, timeout=timeout)
+            else:
+                return None
         except RequestError:
             return None
         return convert(found, Overview)

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from yarl import URL
 
-from consensual.cli.cluster_status import Status, count_of, wait_for_cluster
-from consensual.cli.config import url_argument
+from consensual.cli.cluster_status import Status, check_members, count_of, wait_for_cluster
+from consensual.cli.config import member_argument
 from consensual.cli.rest_client import (
     DONE,
     FAILED,
@@ -51,7 +51,7 @@ def add_to(subcommands: Any) -> None:
     parser.add_argument('path', metavar='PATH', type=path_argument, help="the node's database file")
     parser.add_argument(
         '--url',
-        type=url_argument,
+        type=member_argument,
         help='URL of the node that the file belongs to; needed only if the file is unreadable',
     )
     add_options(parser, discard, timeout=TIMEOUT)
@@ -65,6 +65,8 @@ async def discard(client: RestClient, options: argparse.Namespace) -> int:
         raise RequestError(f'there is no file {path}: check the path', MISUSED)
     hard_state = _read_hard_state(path)
     node_id = _id_of_node(path, hard_state, options.url)
+    if options.url is not None:
+        await check_members(client, [options.url])
     cluster_id = hard_state.cluster_id if hard_state is not None else ''
     check = _DiscardCheck(node_id, cluster_id)
     obstacle = await wait_for_cluster(client, check.update, options.timeout)
