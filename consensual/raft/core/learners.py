@@ -204,12 +204,14 @@ def _reject_data(
 
 
 def reset_advice(url: str) -> str:
-    """Return how to erase the node at that URL. The command line reaches it only over HTTP."""
+    """Return how to erase the node at that URL. With another transport, its port is elsewhere."""
     text = (
         'reset it first, if its data are not needed. To erase them, call operations.reset() on it'
     )
     if url.startswith(('http://', 'https://')):
         text += f' (with the built-in transport, also: consensual detach --reset --node {url})'
+    else:
+        text += ' (if it has an HTTP port, also: consensual detach --reset, with that as --node)'
     return text
 
 
@@ -234,11 +236,12 @@ def _reject_version(
     return None
 
 
-def describe_unreachable(node_ids: Collection[NodeId]) -> str:
+def describe_unreachable(state: State, leader: Leader, node_ids: Collection[NodeId]) -> str:
     """Return the error message for new nodes that have not replied to an Inquire."""
     return (
         f'{", ".join(sorted(node_ids))} cannot be reached, and nothing was changed. Check that '
         'each node runs, its URL and its peer token, then retry'
+        + replication.explain_silence(state, leader, node_ids)
     )
 
 
@@ -281,7 +284,7 @@ def _add_learners(state: State, leader: Leader) -> bool:
         return False
     if missing := attachment.addresses.keys() - attachment.identified.keys():
         if attachment.heartbeats_left <= 0:
-            text = describe_unreachable(missing)
+            text = describe_unreachable(state, leader, missing)
             fail_attachment(state, leader, NodeUnreachable, text)
         return False
     leader.attachment = None
@@ -382,7 +385,7 @@ def _remove_learners(state: State, leader: Leader) -> bool:
     reasons = {
         member: reason
         for member in state.configuration.learners
-        if (reason := _reason_to_remove(state, leader.peers[member.incarnation]))
+        if (reason := _reason_to_remove(state, leader, leader.peers[member.incarnation]))
     }
     if not reasons:
         return False
@@ -399,7 +402,7 @@ def _remove_learners(state: State, leader: Leader) -> bool:
     return True
 
 
-def _reason_to_remove(state: State, progress: Progress) -> str:
+def _reason_to_remove(state: State, leader: Leader, progress: Progress) -> str:
     """Return why the learner has to be removed, as the end of a sentence; '' if it can stay."""
     # A cluster that is being bootstrapped needs all its nodes, so it waits without a limit.
     limit = state.settings.attach_timeout if state.is_open else inf
@@ -409,6 +412,7 @@ def _reason_to_remove(state: State, progress: Progress) -> str:
         return (
             f'did not answer for {limit:g} s and was dropped: start it, wait {limit:g} s until it '
             'has erased its data, then attach it again'
+            + replication.explain_silence(state, leader, [progress.member.id])
         )
     if state.now >= progress.catch_up_deadline:
         return (

@@ -276,7 +276,7 @@ def _reject_detachment(state: State, leader: Leader, request: ChangeMembership) 
             'node once no other node is being attached, and no replica is left',
         )
     if _would_stop(state, leader, remaining):
-        return _rejection(NodeUnreachable, _WOULD_STOP)
+        return _rejection(NodeUnreachable, _describe_stop(state, leader))
     return None
 
 
@@ -288,10 +288,12 @@ def _would_stop(state: State, leader: Leader, remaining: Configuration) -> bool:
     )
 
 
-_WOULD_STOP = (
-    'the remaining voters could not elect a leader or commit, because less than a majority of them '
-    'replies and has the whole log. Start those that do not reply, or detach them first'
-)
+def _describe_stop(state: State, leader: Leader) -> str:
+    return (
+        'the remaining voters could not elect a leader or commit, because less than a majority of '
+        'them replies and has the whole log. Start those that do not reply, or detach them first'
+        + replication.explain_silent_voters(state, leader)
+    )
 
 
 def _rejection(error: type[Exception], text: str) -> Refused:
@@ -317,6 +319,7 @@ def remove_silent_voter(state: State, leader: Leader) -> None:
         return
     state.warn(
         f'{state.id} removes {node_id}, which has not replied for {settings.remove_after:g} s'
+        + replication.explain_silence(state, leader, [node_id])
     )
     replication.append_no_op(state)
     index = state.log.last_index
@@ -393,7 +396,9 @@ def _advance_detachment(state: State, leader: Leader, detachment: PendingDetachm
         return True
     if state.now >= detachment.deadline or _would_stop(state, leader, remaining):
         leader.detachment = None
-        joint.fail_change(leader, detachment.request, NodeUnreachable, _WOULD_STOP)
+        joint.fail_change(
+            leader, detachment.request, NodeUnreachable, _describe_stop(state, leader)
+        )
     return False
 
 
@@ -418,6 +423,7 @@ def _fail_late_promotion(
         text = (
             f'nothing was changed, because {", ".join(behind)} does not reply, or is far behind '
             'the leader: retry when it has caught up'
+            + replication.explain_silence(state, leader, behind)
         )
         joint.fail_change(leader, promotion.request, NodeUnreachable, text)
 

@@ -137,6 +137,7 @@ class Progress:
     has_replied: False if `last_reply_at` is not the time of a reply: no reply has arrived since
         this record was made, or since the leader restarted the timers after a stall.
     silent_since: like `last_reply_at`, but a stall of the leader does not reset it.
+    failure, failed_at: why the latest failed message to the peer has failed, and when.
     in_flight: the AppendEntries messages that have no reply yet.
     last_sent_number: the number of the latest AppendEntries to the peer.
     last_acked_number: the highest number of a message that the peer has replied to. The reply
@@ -170,6 +171,8 @@ class Progress:
     last_reply_at: float = field(init=False)
     has_replied: bool = False
     silent_since: float = field(init=False)
+    failure: str = ''
+    failed_at: float = -inf
     in_flight: InFlight = field(default_factory=InFlight)
     last_sent_number: int = 0
     last_acked_number: int = 0

@@ -135,7 +135,7 @@ class Raft:
             case WriteCompleted():
                 state.durability.complete_write(event.number)
             case RequestFailed(request=request, reason=reason):
-                state.discovery.failures[request.route.receiver] = reason
+                replication.record_failure(state, request.route.receiver, reason)
                 self._handle_reply(request, None)
             case ConnectionLost(node=node):
                 election.handle_connection_lost(state, node)

@@ -126,7 +126,8 @@ def check_replicas(state: State, leader: Leader) -> None:
     for attachment in [*leader.joining.values()]:
         missing = attachment.addresses.keys() - attachment.identified.keys()
         if missing and attachment.heartbeats_left <= 0:
-            _fail(leader, attachment, NodeUnreachable, learners.describe_unreachable(missing))
+            text = learners.describe_unreachable(state, leader, missing)
+            _fail(leader, attachment, NodeUnreachable, text)
         else:
             learners.repeat_inquiries(state, attachment)
     for member in state.configuration.replicas:

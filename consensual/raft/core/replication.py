@@ -4,11 +4,11 @@ See `progress` for what the leader knows about each peer, `commitment` for when 
 committed, and `snapshots` for peers that need entries that were compacted away.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from math import inf
 
 from consensual.raft.core import backpressure, departure, terms
-from consensual.raft.core.configuration import Member, VoterGroups
+from consensual.raft.core.configuration import Member, NodeId, VoterGroups
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.log import DOWNTIME, MARKER_SESSION, Command, Entry, Log, NoOp, Payload
 from consensual.raft.core.messages import (
@@ -129,7 +129,7 @@ def send_heartbeats(state: State, leader: Leader) -> None:
     if not has_live_quorum(state, leader, state.voter_groups):
         state.warn(
             f'{state.id} steps down as the leader: less than a majority of the voters replied '
-            f'within {state.settings.election_timeout:g} s'
+            f'within {state.settings.election_timeout:g} s{explain_silent_voters(state, leader)}'
         )
         return terms.become_follower(state)
     leader.heartbeat_deadline = state.now + state.settings.heartbeat
@@ -197,6 +197,42 @@ def _has_room(state: State, progress: Progress) -> bool:
 def is_unresponsive(state: State, progress: Progress) -> bool:
     """Return whether the peer was silent for an election timeout. It then gets heartbeats only."""
     return progress.last_reply_at <= state.now - state.settings.election_timeout
+
+
+def record_failure(state: State, node_id: NodeId, reason: str) -> None:
+    """Keep the sender's reason for a message that has failed; see `explain_silence`."""
+    state.discovery.failures[node_id] = reason
+    if isinstance(state.role, Leader):
+        for progress in state.role.peers.values():
+            if progress.member.id == node_id:
+                progress.failure = reason
+                progress.failed_at = state.now
+
+
+def find_failure(state: State, leader: Leader, node_id: NodeId) -> str:
+    """Return the sender's reason why a node does not reply to the leader; '' if it gave none."""
+    for progress in leader.peers.values():
+        if progress.member.id == node_id:
+            # A failure before the last reply belongs to an earlier outage.
+            return progress.failure if progress.failed_at >= progress.silent_since else ''
+    return state.discovery.failures.get(node_id, '')  # a node that is no member yet
+
+
+def explain_silence(state: State, leader: Leader, node_ids: Iterable[NodeId]) -> str:
+    """Return the known reasons for a message, as ' (b: reason; c: reason)'; '' without any."""
+    reasons = {node_id: find_failure(state, leader, node_id) for node_id in sorted(node_ids)}
+    known = [f'{node_id}: {reason}' for node_id, reason in reasons.items() if reason]
+    return f' ({"; ".join(known)})' if known else ''
+
+
+def explain_silent_voters(state: State, leader: Leader) -> str:
+    """Return `explain_silence` for the voters that are unresponsive."""
+    silent = [
+        progress.member.id
+        for progress in leader.peers.values()
+        if progress.member in state.configuration.all_voters and is_unresponsive(state, progress)
+    ]
+    return explain_silence(state, leader, silent)
 
 
 def is_silent_replica(state: State, member: Member) -> bool:

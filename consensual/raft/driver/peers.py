@@ -19,6 +19,7 @@ from msgspec import Raw, Struct, msgpack
 from msgspec.structs import replace
 from yarl import URL
 
+from consensual._host.logs import describe_error, escape, shorten
 from consensual._host.scheduling import Timer
 from consensual.raft.core.configuration import NodeId
 from consensual.raft.core.log import payload_size
@@ -42,7 +43,7 @@ from consensual.raft.core.progress import SLOWEST_LINK
 from consensual.raft.core.state import Settings
 from consensual.raft.errors import ConsensualError, InvalidMessage
 from consensual.raft.interfaces import DirectSender, Sender, is_being_cancelled
-from consensual.raft.validation import url_of
+from consensual.raft.validation import hide_credentials, url_of
 
 WARNING_INTERVAL = 60.0
 """Seconds until a warning about the same peer is repeated."""
@@ -127,6 +128,9 @@ LATENESS = 8
 
 The leader's core still uses a late reply, and decides by itself when it sends entries again."""
 
+REASON_LIMIT = 600
+"""Characters of a sender's reason that are kept. Errors, problems and reports quote it."""
+
 OnReply = Callable[[Request, Reply | None], None]
 """Called with a request and its reply, or None if there is no reply."""
 
@@ -163,6 +167,7 @@ class PeerClient:
         # A leader never changes its entries during its term, so that identifies them.
         self._batches: dict[tuple[str, int, int, int], Raw] = {}
         self.failures: dict[NodeId, str] = {}
+        self._logged: dict[NodeId, set[type]] = {}  # classes of errors; see `_record_failure`
         self._late_replies = LateReplies(self._timeout, loop, logger)
 
     def knows(self, node_id: NodeId) -> bool:
@@ -177,6 +182,7 @@ class PeerClient:
                 if not self._tasks[node_id]:
                     del self._tasks[node_id]
                     self.failures.pop(node_id, None)
+                    self._logged.pop(node_id, None)
             self._urls = new
             self._sender.urls = frozenset(new.values())
 
@@ -252,7 +258,7 @@ class PeerClient:
         else:
             cancel()
         if isinstance(call.request, (Propose, ReadIndex)):  # for the error that its caller gets
-            self.failures[call.request.route.receiver] = 'no reply in time'
+            self._record_failure(call, 'no reply in time')
         self._complete(call, None)
 
     def _extra_time_for(self, request: Request) -> float:
@@ -283,7 +289,9 @@ class PeerClient:
             if isinstance(error, CancelledError) and is_being_cancelled():
                 raise
             # A bug in a transport must not stop the node: there is just no reply.
-            self._logger.exception('the sender failed to send a message to %s', call.url)
+            self._record_failure(call, f'the sender raised {describe_error(error)}')
+            if self._is_first(call, error):
+                self._logger.exception('the sender failed to send a message to %s', call.url)
             return self._complete(call, None)
         return self._handle_reply(call, decode_reply, reply)
 
@@ -294,15 +302,34 @@ class PeerClient:
         reply: Reply | None = None
         if isinstance(data, ConsensualError):
             self._logger.debug('no reply from %s: %s', call.url, data)
-            self.failures[call.request.route.receiver] = str(data)
+            self._record_failure(call, describe_error(data, str))
         else:
             try:
                 reply = decode(call.request, data)
                 self._late_replies.handle_reply(call.request.route.receiver, call)
                 self.failures.pop(call.request.route.receiver, None)
             except InvalidMessage as error:
-                self._logger.warning('invalid reply from %s: %s', call.url, error)
+                self._record_failure(call, f'invalid reply: {error}')
+                if self._is_first(call, error):
+                    self._logger.warning('invalid reply from %s: %s', call.url, error)
         self._complete(call, reply)
+
+    def _record_failure(self, call: '_Call', reason: str) -> None:
+        """Keep why a call has failed, as one line. The reason may quote what a peer has sent."""
+        peer = call.request.route.receiver
+        if peer not in self.failures:  # it has replied since its last failure: a new outage
+            self._logged.pop(peer, None)
+        self.failures[peer] = escape(hide_credentials(shorten(reason, REASON_LIMIT)))
+
+    def _is_first(self, call: '_Call', error: BaseException) -> bool:
+        """Return True once for each peer and class of error, until that peer replies.
+
+        Otherwise each heartbeat to a dead peer would log a traceback.
+        """
+        logged = self._logged.setdefault(call.request.route.receiver, set())
+        is_first = type(error) not in logged
+        logged.add(type(error))
+        return is_first
 
     def _complete(self, call: '_Call', reply: Reply | None) -> None:
         """Call the callback, unless it was called already or the node stops."""

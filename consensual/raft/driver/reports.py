@@ -7,6 +7,7 @@ and commits for its report only while reports are requested.
 from asyncio import AbstractEventLoop, Future, wait
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
+from math import inf
 from typing import Any
 
 from msgspec import MsgspecError, Struct, field, json, to_builtins
@@ -310,15 +311,20 @@ class MemberReports:
             agreed_index=self.agreed_index,
         )
 
-    async def collect(self, *, replicas: bool = True) -> dict[URL, MemberReport]:
+    async def collect(
+        self, *, replicas: bool = True, timeout: float = inf
+    ) -> dict[URL, MemberReport]:
         """Return the reports of all members by URL. Takes two election timeouts at most.
 
         replicas: False to leave out the replicas.
+        timeout: seconds, if the caller cannot wait that long.
         """
-        reports = await self.collect_by_member(replicas=replicas)
+        reports = await self.collect_by_member(replicas=replicas, timeout=timeout)
         return {URL(member.url): report for member, report in reports.items()}
 
-    async def collect_by_member(self, *, replicas: bool = True) -> Mapping[Member, MemberReport]:
+    async def collect_by_member(
+        self, *, replicas: bool = True, timeout: float = inf
+    ) -> Mapping[Member, MemberReport]:
         """Do the same as `collect`, but return the reports by `Member`."""
         runtime = self._runtime
         me = self._runtime.state.me
@@ -329,8 +335,10 @@ class MemberReports:
         # A new learner does not know the members until it has received the log or a snapshot.
         if not runtime.state.is_attached or not members:
             return {me: self.make()}
-        reports = await self.collect_from(members)
-        if replicas:
+        reports = await self.collect_from(members, timeout)
+        # An activation does not wait for a replica that `latest` lacks. So an impatient caller,
+        # to whom a slow replica looks silent, must not decide what is in there.
+        if replicas and timeout >= self._patience:
             replying = {member.id for member, report in reports.items() if not report.error}
             excused = {it for it in reports if configuration.is_replica(it) or it.id in replying}
             self.latest = {
@@ -341,8 +349,15 @@ class MemberReports:
             self.collections += 1
         return reports
 
-    async def collect_from(self, members: Collection[Member]) -> Mapping[Member, MemberReport]:
-        """Return the reports of some members, at least one."""
+    @property
+    def _patience(self) -> float:
+        """Seconds to wait for a report. A node that stops does not call back."""
+        return 2 * self._runtime.settings.election_timeout
+
+    async def collect_from(
+        self, members: Collection[Member], timeout: float = inf
+    ) -> Mapping[Member, MemberReport]:
+        """Return the reports of some members, at least one. For `timeout`, see `collect`."""
         runtime = self._runtime
         replies = {member: runtime.loop.create_future() for member in members}
         for member, reply in replies.items():
@@ -350,9 +365,11 @@ class MemberReports:
                 reply.set_result(None)
             else:
                 runtime.send_to_member(member, GetReport, partial(_set_reply, reply))
-        # A node that stops does not call back, so do not wait without a limit.
-        await wait(replies.values(), timeout=2 * runtime.settings.election_timeout)
-        return {member: _read_reply(reply) for member, reply in replies.items()}
+        await wait(replies.values(), timeout=min(timeout, self._patience))
+        return {
+            member: _read_reply(reply, runtime.find_send_failure(member.id))
+            for member, reply in replies.items()
+        }
 
 
 def _set_reply(future: 'Future[Reply | None]', _: Request, reply: Reply | None) -> None:
@@ -360,7 +377,8 @@ def _set_reply(future: 'Future[Reply | None]', _: Request, reply: Reply | None) 
         future.set_result(reply)
 
 
-def _read_reply(future: 'Future[Reply | None]') -> MemberReport:
+def _read_reply(future: 'Future[Reply | None]', failure: str) -> MemberReport:
+    """Return the report in a reply. `failure` is the sender's reason if there is no reply."""
     reply = future.result() if future.done() else None
     match reply:
         case ReportReply(report=report):
@@ -370,7 +388,7 @@ def _read_reply(future: 'Future[Reply | None]') -> MemberReport:
                 return MemberReport(f'invalid report: {error}')
         case Refused(reason=reason, detail=detail):
             return MemberReport(f'refused: {reason} {detail}'.rstrip())
-    return MemberReport('no reply')
+    return MemberReport(f'no reply ({failure})' if failure else 'no reply')
 
 
 def _to_json(record: Struct) -> dict[str, Any]:

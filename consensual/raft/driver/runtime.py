@@ -432,6 +432,10 @@ class RaftRuntime:
             return None
         return state.me if leader == state.id else state.configuration.find(leader)
 
+    def find_send_failure(self, node_id: str) -> str:
+        """Return why the last message to a peer has failed; '' if the peer has replied since."""
+        return self._peers.failures.get(node_id, '')
+
     def explain_unreachable_leader(self) -> str:
         """Return why the last message to the leader has failed, with advice; '' if it has not."""
         leader = self.state.leader
@@ -524,7 +528,7 @@ class RaftRuntime:
 
     def _handle_reply(self, request: Request, reply: Reply | None) -> None:
         if reply is None:
-            reason = self._peers.failures.get(request.route.receiver, '')
+            reason = self.find_send_failure(request.route.receiver)
             self.add_event(RequestFailed(request, reason))
         else:
             self.add_event(ReplyReceived(request, reply))

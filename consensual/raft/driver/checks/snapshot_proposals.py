@@ -188,8 +188,10 @@ class SnapshotProposals:
 
     async def _take(self, timeout: float) -> None:
         if silent := await self._find_silent_voters():
+            failure = self._runtime.find_send_failure(silent[0])
             raise SnapshotFailed(
                 f'there is no agreed snapshot: {silent[0]} does not reply. Start it, or detach it'
+                + (f' ({failure})' if failure else '')
             )
         await self._propose(timeout)
         attempt = await self._until_decided()

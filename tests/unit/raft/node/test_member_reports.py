@@ -32,7 +32,8 @@ async def test_member_that_does_not_answer_has_a_report_with_an_error() -> None:
     async with Cluster('abc') as cluster:
         await cluster['c'].stop()
         reports = await cluster['a'].operations.report_members()
-        assert reports[cluster['c'].status.url].error == 'no reply'
+        error = reports[cluster['c'].status.url].error
+        assert error == 'no reply (the node at memory://c is stopped)'
         assert not reports[cluster['b'].status.url].error
 
 

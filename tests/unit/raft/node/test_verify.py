@@ -105,7 +105,7 @@ async def test_member_that_does_not_answer_is_named() -> None:
         await cluster['c'].stop()
         result = await cluster['a'].verify()
         assert found(result) == ('ab', '', 'c')
-        assert result.unverified[0].reason == 'no reply'
+        assert result.unverified[0].reason == 'no reply (the node at memory://c is stopped)'
 
 
 async def test_commands_after_the_compared_entry_do_not_count() -> None:
