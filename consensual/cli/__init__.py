@@ -1,6 +1,7 @@
 """The command line: `consensual COMMAND`, or `python -m consensual COMMAND`."""
 
 import argparse
+import atexit
 import errno
 import os
 import sys
@@ -23,6 +24,7 @@ from consensual.cli import (
     status,
     storage,
 )
+from consensual.cli.signals import protect_exit_status
 from consensual.cli.text_input import reject_tokens
 
 
@@ -94,6 +96,8 @@ def script() -> int:
     """Run the command in `sys.argv`; return its exit status. Entry point of the console script."""
     if sys.platform == 'win32':
         _write_exact_text()
+    # Registered first, so it runs last: a signal must still end an application's hook that hangs.
+    atexit.register(protect_exit_status)
     return main(sys.argv[1:])
 
 

@@ -1,7 +1,6 @@
 """The signals that ask a command to shut down, on each operating system."""
 
 import asyncio
-import atexit
 import os
 import signal
 import sys
@@ -17,41 +16,57 @@ else:
 FORWARDING_TIME = 1.0
 """Seconds after the first signal in which a Ctrl-C counts as a launcher's copy of it."""
 
+STOP_TIME = 5.0
+"""Seconds that a stop may take. For so long after the first signal, a SIGTERM is ignored."""
+
+
+class _ShutdownHandler:
+    """Passes the first signal to a callback on the running loop. A late one ends the process."""
+
+    def __init__(self, callback: Callable[[signal.Signals], None]) -> None:
+        self._callback = callback
+        self._loop = asyncio.get_running_loop()
+        self.requested_at: float | None = None
+
+    def __call__(self, number: int, _frame: object) -> None:
+        now = monotonic()
+        patience = STOP_TIME if number == signal.SIGTERM else FORWARDING_TIME
+        if self.requested_at is None:
+            self.requested_at = now
+            self._loop.call_soon_threadsafe(self._callback, signal.Signals(number))
+        elif now > self.requested_at + patience:
+            os._exit(128 + number)  # the status that a shell reports for a signal
+
 
 def on_shutdown_signal(callback: Callable[[signal.Signals], None]) -> None:
     """Call `callback` on the running loop for the first SIGTERM, Ctrl-C or Ctrl-Break.
 
     One request can arrive twice: systemd and terminals signal all processes of a group, and a
-    launcher such as `uv run` forwards its own signal. So a further SIGTERM is ignored until the
-    process ends. A further Ctrl-C or Ctrl-Break ends it at once, but only after `FORWARDING_TIME`.
+    launcher such as `uv run` forwards its own signal. So a further SIGTERM is ignored for
+    `STOP_TIME`, and a further Ctrl-C or Ctrl-Break for `FORWARDING_TIME`. After that time, such a
+    signal ends the process at once.
 
     If the current task ends without a signal, the previous handlers are restored.
     """
-    loop = asyncio.get_running_loop()
-    requested_at: float | None = None
-
-    def handle(number: int, _frame: object) -> None:
-        nonlocal requested_at
-        now = monotonic()
-        if requested_at is None:
-            requested_at = now
-            atexit.register(_ignore_signals)
-            loop.call_soon_threadsafe(callback, signal.Signals(number))
-        elif number != signal.SIGTERM and now > requested_at + FORWARDING_TIME:
-            os._exit(128 + number)  # the status that a shell reports for a signal
+    handler = _ShutdownHandler(callback)
 
     def restore(_task: object) -> None:
-        if requested_at is None:
-            for number, handler in previous.items():
-                signal.signal(number, handler)
+        if handler.requested_at is None:
+            for number, earlier in previous.items():
+                signal.signal(number, earlier)
 
     # Not `loop.add_signal_handler`: those handlers end with the loop, and wait while it hangs.
-    previous = {number: signal.signal(number, handle) for number in SHUTDOWN_SIGNALS}
+    previous = {number: signal.signal(number, handler) for number in SHUTDOWN_SIGNALS}
     if (task := asyncio.current_task()) is not None:
         task.add_done_callback(restore)
 
 
-def _ignore_signals() -> None:
-    """Protect the exit status: Python removes its handlers before it frees the objects."""
+def protect_exit_status() -> None:
+    """Ignore further signals from now on, if one has asked for the shutdown. For `atexit`.
+
+    Python removes its handlers before it frees the objects, so a launcher's copy of the signal
+    would then kill a process that has stopped cleanly.
+    """
     for number in SHUTDOWN_SIGNALS:
-        signal.signal(number, signal.SIG_IGN)
+        if isinstance(signal.getsignal(number), _ShutdownHandler):
+            signal.signal(number, signal.SIG_IGN)

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from os import kill
 from pathlib import Path
 from signal import SIGINT, SIGTERM, Signals
+from time import monotonic
 
 import pytest
 
@@ -22,9 +23,11 @@ pytestmark = [
 MACHINES = """
 import atexit
 import logging
+import math
 import signal
 import threading
 
+from consensual.cli import signals
 from consensual.machines import KeyValueStore
 
 
@@ -45,6 +48,23 @@ def interrupted_again():
 
 def hanging():
     return at_shutdown(threading.Event().wait)
+
+
+def always_in_time():
+    signals.STOP_TIME = math.inf  # however slow the machine is
+    return KeyValueStore()
+
+
+def leaving_a_thread():
+    signals.STOP_TIME = 0.5
+    threading.Thread(target=threading.Event().wait).start()
+    return KeyValueStore()
+
+
+def hanging_at_exit():
+    signals.STOP_TIME = 0.5
+    atexit.register(threading.Event().wait)
+    return KeyValueStore()
 """
 
 
@@ -68,7 +88,7 @@ async def repeat_until_the_end(process: Process, number: Signals) -> int:
 
 
 async def test_stop_is_clean_whenever_sigterm_comes_again(tmp_path: Path) -> None:
-    async with serving(tmp_path, 'KeyValueStore') as process:
+    async with serving(tmp_path, 'always_in_time') as process:
         assert await repeat_until_the_end(process, SIGTERM) == 0
         assert 'has stopped' in process.log[-1]
 
@@ -83,3 +103,22 @@ async def test_stop_is_clean_if_ctrl_c_is_forwarded_at_once_or_at_the_exit(tmp_p
 async def test_later_ctrl_c_ends_a_stop_whose_event_loop_hangs(tmp_path: Path) -> None:
     async with serving(tmp_path, 'hanging') as process:
         assert await repeat_until_the_end(process, SIGINT) == 128 + SIGINT
+
+
+async def test_sigterm_ends_a_stop_whose_event_loop_hangs_but_only_after_5_s(
+    tmp_path: Path,
+) -> None:
+    async with serving(tmp_path, 'hanging') as process:
+        started_at = monotonic()
+        assert await repeat_until_the_end(process, SIGTERM) == 128 + SIGTERM
+        assert monotonic() - started_at >= 5
+
+
+@pytest.mark.parametrize('machine', ['leaving_a_thread', 'hanging_at_exit'])
+async def test_sigterm_ends_a_process_that_hangs_after_its_node_has_stopped(
+    tmp_path: Path, machine: str
+) -> None:
+    async with serving(tmp_path, machine) as process:
+        process.signal(SIGTERM)
+        assert await process.has_printed('has stopped')
+        assert await repeat_until_the_end(process, SIGTERM) == 128 + SIGTERM
