@@ -28,6 +28,7 @@ from consensual.cli.rest_client import (
 )
 from consensual.cli.status import describe_transfer
 from consensual.cli.terminal import printable, printable_json
+from consensual.cli.text_input import read_standard_input
 from consensual.raft import Verification
 
 CHANGE_TIMEOUT, CAPTURE_TIMEOUT = 30.0, 60.0
@@ -184,7 +185,7 @@ def json_argument(text: str) -> Any:
     source = 'standard input' if text == '-' else repr(text)
     try:
         if text == '-':
-            text = sys.stdin.read().removeprefix('\ufeff')  # a byte order mark
+            text = read_standard_input().removeprefix('\ufeff')  # a byte order mark
         return json.loads(text, parse_constant=_reject_constant)
     except (ValueError, RecursionError) as error:
         raise argparse.ArgumentTypeError(f'{source} is not valid JSON: {error}') from error

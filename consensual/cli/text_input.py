@@ -6,8 +6,11 @@ and replace quotes and spaces by others that look the same.
 
 import argparse
 import codecs
+import io
+import locale
 import os
 import re
+import sys
 import unicodedata
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -46,10 +49,32 @@ def read_text(path: Path) -> str:
     data = path.read_bytes()
     encoding = next((name for mark, name in ENCODINGS if data.startswith(mark)), 'UTF-8')
     try:
-        return re.sub(r'\r\n?', '\n', data.decode(encoding))
+        return _with_line_feeds(data.decode(encoding))
     except UnicodeDecodeError as error:
         line = len(data[: error.start + 1].splitlines())
         raise ValueError(f'line {line} is not {encoding}: save the file as UTF-8') from None
+
+
+def read_standard_input() -> str:
+    """Return all text of the standard input. Raises `UnicodeError` if it cannot be decoded.
+
+    On Windows before Python 3.15, `sys.stdin` decodes pipes and files in the ANSI code page, which
+    garbles UTF-8 without an error. So UTF-8 is tried first: other text is hardly ever valid UTF-8.
+    """
+    if sys.platform != 'win32' or sys.stdin.isatty() or os.environ.get('PYTHONIOENCODING'):
+        return sys.stdin.read()
+    if not isinstance(sys.stdin, io.TextIOWrapper):  # the caller has replaced it, and has no bytes
+        return sys.stdin.read()
+    data = sys.stdin.buffer.read()
+    try:
+        text = data.decode('utf-8')
+    except UnicodeDecodeError:
+        text = data.decode(locale.getencoding(), sys.stdin.errors or 'strict')
+    return _with_line_feeds(text)
+
+
+def _with_line_feeds(text: str) -> str:
+    return re.sub(r'\r\n?', '\n', text)
 
 
 def find_foreign_syntax(line: str) -> str | None:

@@ -1,14 +1,20 @@
 """Config files, token files and options, as editors, web pages and word processors change them."""
 
 import codecs
+import io
+import locale
+import os
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from yarl import URL
 
+from consensual.cli.admin import json_argument
 from consensual.cli.config import ConfigError, config_of, node_url, read_token
 from consensual.cli.text_input import path_argument
+from tests.support.pages import ROOT
 
 CONFIG = 'url = "http://127.0.0.1:1"\r\n# Daten für Köln\r\ndata-dir = "Köln"\r\n'
 ENCODINGS = 'utf-8', 'utf-8-sig', 'utf-16', 'utf-16-be'
@@ -143,3 +149,39 @@ def test_new_file_may_have_special_spaces_in_its_path(tmp_path: Path, name: str)
 def test_error_shows_an_invisible_character_in_the_name_of_a_token_file(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r'token\\u200b: No such file'):
         read_token(tmp_path / 'token\u200b', 'VARIABLE')
+
+
+@pytest.mark.parametrize(
+    ('sent_as', 'variable', 'read'),
+    [
+        ('utf-8', '', 'Müller'),
+        ('utf-8-sig', '', 'Müller'),
+        ('cp1252', '', 'Müller'),
+        ('utf-8', 'cp1252', 'MÃ¼ller'),
+    ],
+)
+def test_windows_reads_a_pipe_as_utf_8_or_else_in_its_code_page_unless_the_user_has_chosen(
+    monkeypatch: pytest.MonkeyPatch, sent_as: str, variable: str, read: str
+) -> None:
+    pipe = io.TextIOWrapper(io.BytesIO('[\r\n"Müller"]\r\n'.encode(sent_as)), 'cp1252')
+    with monkeypatch.context() as windows:
+        windows.setattr(sys, 'platform', 'win32')
+        windows.setattr(sys, 'stdin', pipe)
+        windows.setattr(locale, 'getencoding', lambda: 'cp1252')
+        windows.setenv('PYTHONIOENCODING', variable)
+        assert json_argument('-') == [read]
+
+
+@pytest.mark.skipif(sys.platform != 'win32', reason='needs the pipes of Windows')
+@pytest.mark.parametrize('sent_as', ['utf-8', 'mbcs'])
+def test_real_pipe_of_windows_keeps_its_text(sent_as: str) -> None:
+    text = 'M§ller'  # each of the common ANSI code pages has this sign
+    program = 'from consensual.cli.admin import json_argument; print(ascii(json_argument("-")))'
+    output = subprocess.check_output(
+        [sys.executable, '-c', program],
+        input=f'"{text}"\r\n'.encode(sent_as),
+        cwd=ROOT,
+        env=os.environ | {'PYTHONIOENCODING': '', 'PYTHONUTF8': '0'},
+        stderr=subprocess.STDOUT,
+    )
+    assert output.decode().strip() == ascii(text)
