@@ -251,8 +251,8 @@ def _describe_readdress(path: Path, old: HardState, new: HardState) -> Iterator[
     yield f'{path} belonged to {name(old)} and now belongs to {name(new)}.'
     yield 'The node is detached and has not voted. Term, cluster id, log and snapshot are kept.'
     yield 'Start the node with this file. Then call one of these:'
-    yield '  solo()    or `consensual solo`, to create a new cluster with this log and state'
-    yield '  detach()  or `consensual detach --reset`, to erase the data and then join a cluster'
+    yield '  operations.solo()   or `consensual solo`, to create a new cluster with these data'
+    yield '  operations.reset()  or `consensual detach --reset`, to erase them and join a cluster'
     if old.is_attached:
         yield 'The old cluster still has the old incarnation as a member. If it continues, detach'
         yield 'that member first. Then this node can be erased and attached.'
