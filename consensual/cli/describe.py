@@ -50,10 +50,17 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
 
 
 async def fetch_application(client: RestClient, cluster: Status, timeout: float) -> Overview | None:
-    """Return the overview of the most advanced member, with the waiting calls of all members.
+    """Return `merge_overviews` of `fetch_overviews`."""
+    return merge_overviews(await fetch_overviews(client, cluster, timeout))
 
-    Returns None if no member has one. Earlier releases do not. If the status of the members was
-    relayed, only the node that has relayed it is asked: the ports of the others are not known.
+
+async def fetch_overviews(
+    client: RestClient, cluster: Status, timeout: float
+) -> dict[str, Overview]:
+    """Return the overviews of the members that have one, by URL; the most advanced first.
+
+    Earlier releases have none. If the status of the members was relayed, only the node that has
+    relayed it is asked: the ports of the others are not known.
     """
 
     async def fetch(member: Status) -> Overview | None:
@@ -74,7 +81,17 @@ async def fetch_application(client: RestClient, cluster: Status, timeout: float)
         if 'error' not in each and each['cluster_id'] == cluster['cluster_id']
     ]
     members.sort(key=lambda each: -each['applied_index'])
-    found = [each for each in await asyncio.gather(*map(fetch, members)) if each is not None]
+    overviews = await asyncio.gather(*map(fetch, members))
+    return {
+        member['url']: overview
+        for member, overview in zip(members, overviews, strict=True)
+        if overview is not None
+    }
+
+
+def merge_overviews(overviews: dict[str, Overview]) -> Overview | None:
+    """Return the first overview, with the waiting calls of all members; None without any."""
+    found = [*overviews.values()]
     if not found:
         return None
     watches = sum(each.watches for each in found)
