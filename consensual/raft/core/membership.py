@@ -206,7 +206,7 @@ def _reject_non_member(state: State, request: ChangeMembership) -> Refused | Non
         return _rejection(
             NotMember,
             f'{node_id} was detached by an operator, so it does not join again by itself: call '
-            'attach_nodes() on a member',
+            'operations.attach_nodes() on a member',
         )
     return None
 
@@ -272,8 +272,9 @@ def _reject_detachment(state: State, leader: Leader, request: ChangeMembership) 
     if not remaining.voters:
         return _rejection(
             InvalidParameters,
-            'the cluster would have no voter left. To detach the last voter, call detach() on that '
-            'node once no other node is being attached, and no replica is left',
+            'the cluster would have no voter left. To detach the last voter, call '
+            'operations.detach() on that node once no other node is being attached, and no replica '
+            'is left',
         )
     if _would_stop(state, leader, remaining):
         return _rejection(NodeUnreachable, _describe_stop(state, leader))
