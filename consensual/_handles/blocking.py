@@ -104,7 +104,8 @@ class BlockingHandle:
         Threads may keep and share the result, like a `threading.Lock`. It is not reentrant.
 
         The body is not interrupted if the lock is lost. `LockLost` is raised at its end, and by
-        `check_held`. The protected resource must check the token.
+        `check_held`. The protected resource must check the token. Ctrl-C, or a time limit such as
+        Celery's `soft_time_limit`, interrupts the call.
 
         name, ttl, timeout: see `Cluster.lock`, also for the token and the errors.
         """

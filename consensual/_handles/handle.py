@@ -69,8 +69,14 @@ class Handle:
         `async for outcome in cluster.execute_many(add(n) for n in numbers):`
 
         commands: calls from `prepare`, or pairs `(action, parameters)`, in any iterable or async
-            iterable.
+            iterable. It is read ahead, so it must not wait for an outcome. While it waits for its
+            next command, you get no outcomes. With an async iterable, the earlier commands are
+            applied meanwhile; a plain one holds them back, too.
         timeout: seconds for each round of commands. Default: that of the cluster or client.
+
+        Nothing is sent until you iterate. A command with a condition does not wait for it: its
+        error is a `TimeoutError`. After a `break` or a cancellation, the object that this method
+        returned has the attributes of `BulkFailed`.
 
         The order also holds if a connection is lost. See `Node.execute_many`, also for the errors.
         """
@@ -124,7 +130,8 @@ class Handle:
         name: 1 to 1,024 bytes of UTF-8.
         ttl: seconds after which another caller can get the lock if this process fails.
         timeout: seconds to wait for the lock; None for no limit, and 0 for one attempt. The first
-            attempt may take as long as a command may. Leaving the queue takes up to 1 s more.
+            attempt may take as long as a command may, because it could otherwise miss a free lock.
+            Leaving the queue takes up to 1 s more.
 
         Raises `LockLost` if the lock was not renewed in time, and `InvalidParameters`. Before the
         body runs, also `TimeoutError`, `Overloaded` if 10,000 callers wait for the lock, the errors
@@ -165,6 +172,13 @@ class Handle:
         The job runs in a task of its own. If the lock is lost or this call is cancelled, the job is
         cancelled. After a loss, or after `grace`, it is cancelled again every 10 s until it ends.
         No further run starts without the lock.
+
+        With `every`, only a completed run counts. If a run raises or is cancelled, or its process
+        fails before it has recorded the run, the next one starts at once. If a deployment changes
+        `every`, the new period counts from the last run, unless a run was already due when the new
+        process got the lock. Time during which all nodes were down does not count.
+
+        The call also ends when its node is stopped or removed from the cluster.
 
         Returns the result of the job. Raises `InvalidParameters`, and the errors of `lock` except
         for `LockLost`.

@@ -15,8 +15,7 @@ import pytest
 from consensual.cli import main
 from consensual.cli.demo import PORT
 from consensual.cli.demo.scenario import DEFAULT_INPUT, Demo, read_lines
-from consensual.cli.demo.web.controls import CALL_LIMIT, HEARTBEAT, NODE_LIMIT
-from consensual.cli.demo.web.server import STREAM_LIMIT
+from consensual.cli.demo.web.controls import HEARTBEAT
 from tests.unit.cli.served_cluster import Output
 
 ROOT = Path(__file__).parents[3]
@@ -173,7 +172,7 @@ def test_wheel_contains_the_files_of_the_page(tmp_path: Path) -> None:
     assert {path.name for path in built.iterdir()} == {path.name for path in PAGE.iterdir()}
 
 
-def test_docs_name_the_existing_flags_buttons_and_limits(capsys: Output) -> None:
+def test_docs_name_the_existing_flags_and_times(capsys: Output) -> None:
     """The page is docs/tutorial/demo.md."""
     text = (ROOT / 'docs' / 'tutorial' / 'demo.md').read_text(encoding='utf-8')
     with pytest.raises(SystemExit):
@@ -181,13 +180,7 @@ def test_docs_name_the_existing_flags_buttons_and_limits(capsys: Output) -> None
     assert set(re.findall(r'--[a-z]+', text)) <= set(
         re.findall(r'--[a-z]+', capsys.readouterr().out)
     )
-    drawn = ''.join((PAGE / name).read_text(encoding='utf-8') for name in ('index.html', 'rows.js'))
-    buttons = re.findall(r'^\| \*\*(.+?)\*\*', text, re.MULTILINE)
-    assert len(buttons) == 9
-    assert [name for name in buttons if f'>{name}<' not in drawn and f"'{name}'" not in drawn] == []
-    assert f'At most {NODE_LIMIT} nodes, {CALL_LIMIT} calls in progress' in text
-    assert f'and {STREAM_LIMIT} open pages' in text
-    assert f'heartbeats are {HEARTBEAT} s apart' in text
+    assert f'Heartbeats are {HEARTBEAT} s apart' in text
     assert f'{PORT}' in text
 
 

@@ -18,11 +18,11 @@ DOCS = ROOT / 'docs'
 TUTORIAL = DOCS / 'tutorial' / 'testing.md'
 SIMULATOR = DOCS / 'guides' / 'simulation.md'
 INVARIANTS = DOCS / 'reference' / 'invariants.md'
-TESTED_ELSEWHERE = 'reference/sqlite.md'
-"""Its commands need the file of a stopped node. See `tests/unit/cli/test_storage.py`."""
+TESTED_ELSEWHERE = 'reference/sqlite.md', 'internals/file-format.md'
+"""They need the file of a stopped node. See `test_storage.py` and `test_sqlite.py`."""
 
 PAGES = [path for path in sorted(DOCS.rglob('*.md')) if '```' in path.read_text('utf-8')]
-FOLLOWED = [path for path in PAGES if path.relative_to(DOCS) != Path(TESTED_ELSEWHERE)]
+FOLLOWED = [path for path in PAGES if path.relative_to(DOCS).as_posix() not in TESTED_ELSEWHERE]
 QUICK = ('state-machine',)
 """Pages that are tested in each run. The others take longer, and are tested with --more."""
 
@@ -49,6 +49,18 @@ def test_examples_and_commands_of_a_page_work_as_shown(page: Path, folder: Path)
     if others:
         output = run(f'python -m pytest {" ".join(sorted(others))}', folder)
         assert re.search(r'= \d+ passed(, \d+ skipped)? in ', output), output
+
+
+@pytest.mark.more
+def test_one_of_three_processes_runs_the_periodic_job(folder: Path) -> None:
+    """The page cannot show the terminals, because any of the processes may be that one."""
+    page = (DOCS / 'guides' / 'leader-election.md').read_text(encoding='utf-8')
+    program = BLOCK.search(page)[0]
+    steps = [program]
+    for url in re.findall(r"'(http://.*?)'", program):
+        steps.append(f'```console title="{url}"\n$ python invoices.py {url} >> sent\n```')
+    steps += ['<!-- test: repeat -->', '```console\n$ cat sent\nsending the invoices\n```']
+    follow('\n'.join(steps), folder)
 
 
 def test_installed_packages_are_requirements_of_the_tests() -> None:
