@@ -6,6 +6,7 @@
 import sqlite3
 from contextlib import ExitStack, closing, suppress
 from copy import copy
+from os import PathLike
 from pathlib import Path
 from secrets import token_hex
 from threading import Lock
@@ -24,7 +25,7 @@ from consensual.storage.sqlite.wal import has_frame
 from consensual.storage.sqlite.writer import Database
 
 
-def write_backup(path: Path, backup: Stored, *, replace: bool = False) -> None:
+def write_backup(path: str | PathLike[str], backup: Stored, *, replace: bool = False) -> None:
     """Write a backup to a file. This blocks: call it in a thread.
 
     The data is written to a temporary file in the same directory, synced, and read again. Only then
@@ -36,6 +37,7 @@ def write_backup(path: Path, backup: Stored, *, replace: bool = False) -> None:
     Raises `StorageFailed` if the file exists or cannot be written, `StorageFull` if there is not
     enough space, and `StorageCorrupted` if the backup was damaged before or during the call.
     """
+    path = Path(path)
     check_writable(path, replace=replace)
     temporary = path.with_name(f'{path.name}.{token_hex(4)}.part')
     try:
@@ -60,8 +62,9 @@ def write_backup(path: Path, backup: Stored, *, replace: bool = False) -> None:
                 file.unlink(missing_ok=True)
 
 
-def check_writable(path: Path, *, replace: bool) -> None:
+def check_writable(path: str | PathLike[str], *, replace: bool) -> None:
     """Raise `StorageFailed` if `write_backup` cannot give a file that name."""
+    path = Path(path)
     if not path.parent.is_dir():
         raise StorageFailed(f'the directory {path.parent} does not exist: create it first')
     if path.is_dir():
@@ -122,7 +125,7 @@ def _write(path: Path, backup: Stored) -> None:
         database.write(Write(1, backup.hard_state, end, (), snapshot, end, protocol))
 
 
-def read_backup(path: Path, *, streamed: bool = False) -> Stored:
+def read_backup(path: str | PathLike[str], *, streamed: bool = False) -> Stored:
     """Return the data of a backup, for `Operations.restore`. This blocks: call it in a thread.
 
     The file is not changed. Every record is checked.
@@ -132,6 +135,7 @@ def read_backup(path: Path, *, streamed: bool = False) -> Stored:
     Raises `StorageCorrupted` if the file is damaged, and `StorageFailed` if it is missing or not a
     backup.
     """
+    path = Path(path)
     with ExitStack() as stack:
         connection = stack.enter_context(closing(_open(path)))
         backup = _read(connection, path, streamed=streamed)

@@ -29,6 +29,13 @@ def test_backup_is_read_as_it_was_written(tmp_path: Path) -> None:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
+def test_path_of_a_backup_can_be_text(tmp_path: Path) -> None:
+    path = str(tmp_path / 'backup.db')
+    check_writable(path, replace=False)
+    write_backup(path, BACKUP)
+    assert read_backup(path) == BACKUP
+
+
 def test_existing_backup_is_replaced_only_on_request(tmp_path: Path) -> None:
     path = tmp_path / 'backup.db'
     write_backup(path, BACKUP)
