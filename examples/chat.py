@@ -12,6 +12,7 @@ from typing import Any
 from aiohttp import ClientSession
 from yarl import URL
 
+from consensual import ConsensualError
 from consensual.http import Receiver, Sender
 from consensual.raft import Node
 
@@ -19,11 +20,11 @@ from consensual.raft import Node
 async def enter(node: Node, member: URL | None) -> None:
     """Create a new cluster, or ask a member of an existing one to attach this node."""
     if member is None:
-        error = await node.solo()
-    else:
-        async with ClientSession() as session:
-            response = await session.post(member, json=[str(node.url)])
-            error = (await response.json())['error']
+        await node.operations.solo()
+        return
+    async with ClientSession() as session:
+        response = await session.post(member, json=[str(node.url)])
+        error = (await response.json())['error']
     if error is not None:
         sys.exit(error)
 
@@ -38,11 +39,13 @@ async def main(name: str, url: URL, member: URL | None = None) -> None:
     async with Receiver(node), node:
         await enter(node, member)
         while text := await asyncio.to_thread(sys.stdin.readline):
-            error = await node.enqueue('say', {'name': name, 'text': text.strip()})
-            if error is not None:
+            try:
+                await node.execute('say', {'name': name, 'text': text.strip()})
+            except ConsensualError as error:
                 print(f'-- {error}', flush=True)
-        error = await node.detach()  # a member that is gone still counts for majorities
-        if error is not None:
+        try:
+            await node.operations.detach()  # a member that is gone still counts for majorities
+        except ConsensualError as error:
             print(f'-- stopped, but still a member: {error}')
 
 

@@ -20,9 +20,9 @@ from consensual.raft.core.routing import (
 from consensual.raft.core.state import Discovery, State
 
 OTHER_CLUSTER_ADVICE = (
-    'If that cluster has all data, after solo() or a restore, restart the replica, with a new '
-    'directory if it has files. Otherwise keep it running, because it may have the last copy: see '
-    '"Replicas" in the manual.'
+    'If that cluster has all data, after operations.solo() or a restore, restart the replica, with '
+    'a new directory if it has files. Otherwise keep it running, because it may have the last '
+    'copy: see "Replicas" in the manual.'
 )
 
 

@@ -26,6 +26,7 @@ from consensual.raft.driver.reports import MemberReport, Verification, for_users
 from consensual.raft.driver.requests.membership import ReplicaChange
 from consensual.raft.errors import (
     AlreadyMember,
+    ClusterError,
     ConsensualError,
     InvalidParameters,
     MembershipChangeInProgress,
@@ -45,9 +46,10 @@ from consensual.raft.validation import (
 
 
 class Operations:
-    """Implements the methods of `Node` with the same names, and others such as backups.
+    """The type of `node.operations`: membership changes, snapshots, backups and upgrades.
 
-    Most of those methods of `Node` return errors as text. The methods of this class raise them.
+    These methods raise their errors. Prefer them to the methods of `Node` with the same names, most
+    of which return errors as text.
 
     Each method returns when the operation is complete. A membership change is then committed, and
     applied on this node.
@@ -65,7 +67,15 @@ class Operations:
         return f'Operations({self._url})'
 
     async def solo(self) -> None:
-        """Leave the current cluster, if any, and lead a new cluster of one. See `Node.solo`."""
+        """Leave the current cluster, if any, and lead a new cluster of one.
+
+        The node keeps its log and state. The other members are not consulted: they continue without
+        this node if they still have a majority. The two clusters then have different histories and
+        cannot be merged, so use this only for the first node of a new cluster, or on one survivor
+        of a cluster that has lost its majority for good.
+
+        Raises `OutcomeUnknown` if the change has started but was not seen completed.
+        """
         run = await self._running('solo')
         run.runtime.step_immediately(SoloRequested())
         last_index = run.runtime.state.log.last_index  # of the new leader's no-op
@@ -74,9 +84,14 @@ class Operations:
     async def attach_nodes(
         self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT, voter: bool = True
     ) -> None:
-        """Add nodes to the cluster. See `Node.attach_nodes`.
+        """Add nodes to the cluster. Return when they have caught up, and are voters.
 
-        timeout: seconds.
+        Can be called on any member.
+
+        urls: the nodes to add, together in one change. They must be new, or have been reset.
+        timeout: seconds. Nodes that have not caught up by then are removed again: use a longer
+            timeout if the state is large or the network is slow.
+        voter: False to add them as replicas. The call then does not wait until they have caught up.
 
         Raises `InvalidParameters`, `InvalidAddress`, `AlreadyMember`, `NodeUnreachable`,
         `NodeNotEmpty`, `AttachFailed`, `MembershipChangeInProgress`, `NoLeader`, `NotMember`,
@@ -111,8 +126,10 @@ class Operations:
     async def detach_nodes(
         self, urls: Collection[AnyURL], *, timeout: float = CHANGE_TIMEOUT
     ) -> None:
-        """Remove members from the cluster. See `Node.detach_nodes`.
+        """Remove members from the cluster.
 
+        urls: the members to remove, together in one change. This node and the leader can be
+            among them.
         timeout: seconds.
 
         Raises `InvalidParameters`, `InvalidAddress`, `UnknownMember`, `NodeUnreachable`,
@@ -122,7 +139,11 @@ class Operations:
         await self._change(urls, timeout, is_attaching=False)
 
     async def detach(self) -> None:
-        """Leave the cluster, or erase the data of a node that has left. See `Node.detach`."""
+        """Leave the cluster, or **erase the data** of a node that has left.
+
+        On a member, this is `leave`. On a node that is already detached, it is `reset`. It raises
+        the errors of those methods.
+        """
         state = (await self._running('detach')).runtime.state
         # A node whose data is out of date waits until its cluster adds it again. Meanwhile it is
         # detached, but may have the last copy of the data, which must not be erased by accident.
@@ -148,9 +169,9 @@ class Operations:
         if state.awaits_readmission:
             raise NotMember(
                 f'{state.id} cannot leave: its data is out of date, and it waits for its cluster '
-                'to add it again. To stop that, call detach_nodes() with its URL on a member. If '
-                'that cluster was replaced by solo(), erase this data with operations.reset(), or '
-                f'over HTTP: consensual detach --reset --node {self._url}'
+                'to add it again. To stop that, call operations.detach_nodes() with its URL on a '
+                'member. If that cluster was replaced by operations.solo(), erase this data with '
+                f'operations.reset(), or over HTTP: consensual detach --reset --node {self._url}'
             )
         if not state.is_attached:
             raise UnknownMember(
@@ -170,17 +191,41 @@ class Operations:
     async def reset(self) -> None:
         """Erase all data of a detached node, so that it can be attached to any cluster.
 
-        Clear whatever plain `processors` have changed yourself; see `Node.detach`.
+        This erases log, term, vote, snapshot, sessions and state machine. In its next cluster, the
+        node applies all commands from the beginning. So first clear whatever plain `processors`
+        have changed: only a `state_machine` has a `reset` that the node can call.
+
+        A node may not know yet that it was removed. So one that considers itself a member first
+        asks the leader, for at most two election timeouts.
 
         Raises `AlreadyMember` if the node is a member of a cluster; nothing is erased then. Raises
         `OutcomeUnknown` if the reset has started but was not seen completed.
         """
         run = await self._running('reset')
-        state = run.runtime.state
-        if state.is_attached:
-            raise AlreadyMember(f'{state.id} is a member of a cluster: detach it first')
+        if run.runtime.state.is_attached:
+            await self._await_removal(run)
         run.runtime.step_immediately(ResetRequested())
         await _await_completion(self._until_reset(run), 'the reset')
+
+    async def _await_removal(self, run: Run) -> None:
+        """Return when this node has learned of its removal. Raises `AlreadyMember` otherwise.
+
+        After a linearizable read, the node has applied every change that was complete before it.
+        A removed node gets no read index. Its read fails at the moment at which it detaches.
+        """
+        seconds = 2 * self._settings.election_timeout
+        doubt = ''
+        try:
+            await run.read_requests.ensure_linearizable(seconds)
+        except ClusterError:
+            doubt = (
+                f'. If it was removed already, it has not learned that within {seconds:g} s: retry '
+                'when it can reach the members'
+            )
+        run.runtime.raise_if_stopped()
+        state = run.runtime.state
+        if state.is_attached:
+            raise AlreadyMember(f'{state.id} is a member of a cluster: detach it first{doubt}')
 
     async def _until_reset(self, run: Run) -> None:
         await run.runtime.until_durable()
@@ -189,7 +234,11 @@ class Operations:
         await run.runtime.until_durable()  # raises if the state machine could not be reset
 
     async def transfer_leadership(self, url: AnyURL | None = None) -> None:
-        """Transfer leadership to another voter. See `Node.transfer_leadership`.
+        """Transfer leadership to another voter (thesis §3.10). Can be called on any member.
+
+        Returns when this node knows the new leader.
+
+        url: the new leader. Default: the voter whose log is most up to date.
 
         Raises `InvalidAddress`, `UnknownMember`, `TransferFailed`, `NoLeader`, `NotMember` and
         `OutcomeUnknown`.

@@ -1,9 +1,12 @@
 """`Node.operations`: solo, attach, detach and the like, with typed errors (docs/design.md §2)."""
 
+import asyncio
+from random import Random
+
 import pytest
 
 from consensual.raft import errors
-from tests.support.cluster import Cluster, url_of, urls_of
+from tests.support.cluster import HEARTBEAT, Cluster, delay, url_of, urls_of
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
 
@@ -57,3 +60,78 @@ async def test_member_cannot_be_reset() -> None:
         with pytest.raises(errors.AlreadyMember, match='b is a member of a cluster: detach it'):
             await cluster['b'].operations.reset()
         assert cluster['b'].status.role == 'follower'
+
+
+ELECTION_TIMEOUT = 10 * HEARTBEAT
+
+
+@pytest.mark.parametrize('name', 'abc')
+async def test_member_refuses_a_reset_without_a_wait(name: str) -> None:
+    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+        await cluster[name].execute('add', 1)
+        async with asyncio.timeout(HEARTBEAT / 2):
+            with pytest.raises(errors.AlreadyMember, match=r'detach it first$'):
+                await cluster[name].operations.reset()
+        assert cluster.ledgers[name].entries == [1]
+
+
+@pytest.mark.parametrize('caller', 'abc')
+@pytest.mark.parametrize('removed', 'ac')
+async def test_node_can_be_reset_right_after_its_removal(caller: str, removed: str) -> None:
+    """The removed node, which may be the leader a, hears of the commit later than the caller."""
+    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+        await cluster[removed].execute('add', 1)
+        await cluster[caller].operations.detach_nodes(urls_of(removed))
+        async with asyncio.timeout(ELECTION_TIMEOUT / 2):
+            await cluster[removed].operations.reset()
+        assert cluster.ledgers[removed].entries == []
+        await cluster['b'].operations.attach_nodes(urls_of(removed))
+
+
+async def test_removed_node_behind_a_slow_link_can_be_reset() -> None:
+    """Its log has nothing of the removal yet, so it looks like a stable member."""
+    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+        await cluster['c'].execute('add', 1)
+        cluster.network.add(delay(2 * HEARTBEAT), receiver='c')
+        await cluster['a'].operations.detach_nodes(urls_of('c'))
+        assert cluster['c'].status.voters == tuple(urls_of('abc'))
+        await cluster['c'].operations.reset()
+        assert cluster.ledgers['c'].entries == []
+
+
+@pytest.mark.parametrize('seed', range(10))
+async def test_node_that_was_removed_while_it_was_cut_off_can_be_reset(seed: int) -> None:
+    """The leader has stopped sending to it. It learns of its removal when it asks for votes."""
+    async with Cluster(election_timeout=ELECTION_TIMEOUT, random=Random(seed)) as cluster:
+        await cluster['c'].execute('add', 1)
+        cluster.network.cut_off('c')
+        await cluster['a'].operations.detach_nodes(urls_of('c'))
+        await asyncio.sleep(10 * ELECTION_TIMEOUT)
+        cluster.network.heal()
+        assert cluster['c'].status.voters == tuple(urls_of('abc'))
+        await cluster['c'].operations.reset()
+        assert cluster.ledgers['c'].entries == []
+
+
+async def test_node_that_reaches_no_leader_refuses_a_reset_after_two_election_timeouts() -> None:
+    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+        await cluster['c'].execute('add', 1)
+        cluster.network.cut_off('c')
+        clock = asyncio.get_running_loop().time
+        began_at = clock()
+        with pytest.raises(errors.AlreadyMember, match='If it was removed already'):
+            await cluster['c'].operations.reset()
+        assert clock() - began_at == pytest.approx(2 * ELECTION_TIMEOUT, abs=HEARTBEAT)
+        assert cluster.ledgers['c'].entries == [1]
+
+
+async def test_node_that_stops_while_a_reset_waits_keeps_its_data() -> None:
+    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+        await cluster['c'].execute('add', 1)
+        cluster.network.cut_off('c')
+        reset = asyncio.create_task(cluster['c'].operations.reset())
+        await asyncio.sleep(HEARTBEAT)
+        await cluster['c'].stop()
+        with pytest.raises(errors.NodeStopped):
+            await reset
+        assert cluster.ledgers['c'].entries == [1]
