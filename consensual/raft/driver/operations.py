@@ -6,6 +6,7 @@ See `requests.membership` for how changes are requested from the leader.
 from asyncio import CancelledError
 from collections.abc import Awaitable, Collection, Coroutine
 from dataclasses import replace
+from math import inf
 from typing import Any
 
 from yarl import URL
@@ -277,16 +278,20 @@ class Operations:
         run = await self._running('accept_state')
         await run.snapshotter.accept_state()
 
-    async def report_members(self, *, replicas: bool = True) -> dict[URL, MemberReport]:
+    async def report_members(
+        self, *, replicas: bool = True, timeout: float | None = None
+    ) -> dict[URL, MemberReport]:
         """Return what each member of the cluster reports about itself, by URL.
 
         Takes two election timeouts at most. A member that does not reply has a report with an
         error. A node that is not in a cluster returns only its own report.
 
         replicas: False to leave out the replicas, and not to wait for them.
+        timeout: seconds after which a member counts as not replying, if that is sooner.
         """
         run = await self._running('report_members')
-        reports = await run.member_reports.collect(replicas=replicas)
+        seconds = inf if timeout is None else check_timeout(timeout)
+        reports = await run.member_reports.collect(replicas=replicas, timeout=seconds)
         return {url: for_users(report) for url, report in reports.items()}
 
     async def upgrade(
