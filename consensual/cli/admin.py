@@ -15,8 +15,8 @@ from msgspec import convert
 from yarl import URL
 
 from consensual._net.limits import ATTACH_LIMIT, MAX_LAG
-from consensual.cli.cluster_status import count_of, is_same
-from consensual.cli.config import url_argument
+from consensual.cli.cluster_status import check_members, count_of, fetch_learners, is_same
+from consensual.cli.config import member_argument
 from consensual.cli.rest_client import (
     DONE,
     FAILED,
@@ -47,7 +47,7 @@ def add_to(commands: Any) -> None:
         'The command waits until they have caught up with the leader and can vote.',
     )
     parser.add_argument(
-        'urls', nargs='+', type=url_argument, metavar='URL', help='URL of a node to add'
+        'urls', nargs='+', type=member_argument, metavar='URL', help='URL of a node to add'
     )
     parser.add_argument(
         '--replica',
@@ -61,7 +61,11 @@ def add_to(commands: Any) -> None:
             name, help=text, description=f'{text.capitalize()}, together in one change.'
         )
         parser.add_argument(
-            'urls', nargs='+', type=url_argument, metavar='URL', help=f'URL of a member to {name}'
+            'urls',
+            nargs='+',
+            type=member_argument,
+            metavar='URL',
+            help=f'URL of a member to {name}',
         )
         parser.set_defaults(change=name)
         add_options(parser, change_role, timeout=CHANGE_TIMEOUT)
@@ -74,7 +78,7 @@ def add_to(commands: Any) -> None:
     parser.add_argument(
         'urls',
         nargs='*',
-        type=url_argument,
+        type=member_argument,
         metavar='URL',
         help='URL of a member to remove (default: the node given by --node)',
     )
@@ -95,7 +99,7 @@ def add_to(commands: Any) -> None:
     parser.add_argument(
         'url',
         nargs='?',
-        type=url_argument,
+        type=member_argument,
         metavar='URL',
         help='URL of the voter that is to lead (default: the most up-to-date one)',
     )
@@ -203,6 +207,7 @@ def print_json(value: Any) -> None:
 
 async def attach(client: RestClient, options: argparse.Namespace) -> int:
     """Attach nodes to the cluster. Print meanwhile how much of the state they have received."""
+    await check_members(client, options.urls)
     urls = [str(url) for url in options.urls]
     printing = asyncio.create_task(_print_transfers(client))
     try:
@@ -217,6 +222,7 @@ async def attach(client: RestClient, options: argparse.Namespace) -> int:
 
 async def change_role(client: RestClient, options: argparse.Namespace) -> int:
     """Promote replicas, or demote voters."""
+    await check_members(client, options.urls)
     urls = [str(url) for url in options.urls]
     await client.ask('POST', f'/members/{options.change}', urls, timeout=options.timeout)
     print(f'{options.change}d {" ".join(urls)}')
@@ -230,10 +236,10 @@ async def _print_transfers(client: RestClient) -> None:
         with suppress(RequestError):  # the response to `attach` tells what is wrong
             # A new node is a learner (a member without a vote) until it has caught up. Poll only
             # learners: a URL that the user gave may be another server, which must not get a token.
-            for url in (await client.ask('GET', '/status'))['learners']:
-                status = await client.ask_one(URL(url), 'GET', '/status')
+            for status in await fetch_learners(client):
                 if text := describe_transfer(status.get('snapshot_progress')):
-                    print(f'{url.removesuffix("/")} {text}', file=sys.stderr, flush=True)
+                    url = printable(status['url'].removesuffix('/'))
+                    print(f'{url} {text}', file=sys.stderr, flush=True)
 
 
 async def detach(client: RestClient, options: argparse.Namespace) -> int:
@@ -262,6 +268,7 @@ async def detach(client: RestClient, options: argparse.Namespace) -> int:
             MISUSED,
         )
     if urls:
+        await check_members(client, options.urls)
         await client.ask('DELETE', '/', urls, timeout=options.timeout)
     elif options.yes or confirm(f'No URL was given, so {client.urls[0]} itself will be detached.'):
         # There is no list of URLs: ?self=true confirms that the node itself is meant.
@@ -274,6 +281,8 @@ async def detach(client: RestClient, options: argparse.Namespace) -> int:
 
 async def transfer(client: RestClient, options: argparse.Namespace) -> int:
     """Transfer leadership; print the URL of the new leader."""
+    if options.url is not None:
+        await check_members(client, [options.url])
     url = None if options.url is None else str(options.url)
     result = await client.ask('POST', '/leadership', url, timeout=options.timeout)
     print(printable(str(result['leader'])).removesuffix('/'))
