@@ -47,6 +47,7 @@ class DecoratedMethod(Protocol):
     is_urgent: bool
     when: Callable[..., object] | None
     unless: Callable[..., object] | None
+    obstacle: str  # see `Conditions.execute`
 
     def pack(self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
         """Return the arguments of a call as JSON text."""
@@ -129,25 +130,27 @@ class MethodCaller:
         timeout: see `with_timeout`; None for the default.
         """
         backend = self.backend
-        seconds = backend.timeout if timeout is None else timeout
         try:
             if method.when is not None:
                 text = parameters.encode(action, packed)  # raises `TooLarge` before any wait
-                send = partial(backend.execute, action + CONDITIONAL, packed)
-                group = method.condition_key(text)
-                family = None if method.unless is None else method.when_key(text)
-                result = await wait_for_quota(
-                    lambda patience: backend.conditions.execute(
-                        action, text, send, patience, group, backend.timeout, family
-                    ),
-                    backend,
-                    timeout,
+                execute = partial(
+                    backend.conditions.execute,
                     action,
+                    text,
+                    partial(backend.execute, action + CONDITIONAL, packed),
+                    group=method.condition_key(text),
+                    attempt_time=backend.timeout,
+                    family=None if method.unless is None else method.when_key(text),
+                    obstacle=method.obstacle,
                 )
-            elif method.is_command:
-                result = await backend.execute(action, packed, timeout=seconds)
+                result = await wait_for_quota(execute, backend, timeout, action)
             else:
-                result = await backend.query(action, msgspec.Raw(bytes(packed)), timeout=seconds)
+                seconds = backend.timeout if timeout is None else timeout
+                if method.is_command:
+                    result = await backend.execute(action, packed, timeout=seconds)
+                else:
+                    raw = msgspec.Raw(bytes(packed))
+                    result = await backend.query(action, raw, timeout=seconds)
         except ProcessorFailed as failure:
             error = method.unpack_failure(failure)
             raise error from error.__cause__
@@ -208,9 +211,9 @@ def prepare_method(command: object) -> Callable[..., PreparedCommand[Any]]:
 
     def convert_conditional(outcome: list[Any] | None) -> Any:
         if outcome is None:
+            reason = method.obstacle or 'its condition did not hold'
             raise TimeoutError(
-                f'{action!r} changed nothing: its condition did not hold, and a bulk call does not '
-                'wait'
+                f'{action!r} changed nothing, because a bulk call does not wait: {reason}'
             )
         return method.unpack_result(outcome[0])
 

@@ -13,11 +13,12 @@ from typing import Any, TypeVar
 from warnings import warn
 
 import msgspec
-from msgspec.structs import astuple
+from msgspec.structs import asdict, astuple
 
 from consensual._compat import find_definition
 from consensual._handles.methods import FieldKey, JsonPath, Target, UnknownField
 from consensual._parts import MARK, TypeArguments, is_generic, substitute, type_hints
+from consensual.objects.advice import advise_on_lists, obstacle_of
 from consensual.objects.codec.arguments import Arguments, add_flag
 from consensual.objects.codec.canonical import SCALARS
 from consensual.objects.codec.codec import Copier
@@ -98,6 +99,7 @@ class Method:
     raises: the exceptions that callers get as they are; see `command`.
     is_urgent: see `command`.
     bypassed: see `ready_parts.BYPASSED`.
+    obstacle: see `advice.OBSTACLES`.
     """
 
     def __init__(
@@ -120,6 +122,7 @@ class Method:
         self.is_command = is_command
         self.is_urgent = is_urgent
         self.bypassed = bypassed_by(function)
+        self.obstacle = obstacle_of(function)
         self.name = function.__qualname__.rpartition('<locals>.')[2]
         if inspect.iscoroutinefunction(function):
             raise TypeError(
@@ -408,6 +411,9 @@ class Method:
         try:
             text = packer.encode(bound)
         except ValueError as error:
+            advice = '' if is_in_handler() else advise_on_lists(asdict(bound), self.hints)
+            if advice:
+                raise InvalidParameters(f'invalid {error}; {advice}') from error
             raise InvalidParameters(f'invalid {error}') from error
         if self._has_marked_result or (packer.may_need_flag and packer.needs_flag(text)):
             return msgspec.Raw(add_flag(text.decode()).encode())

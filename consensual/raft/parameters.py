@@ -16,6 +16,9 @@ SIZE_LIMIT = 1 << 20
 DEPTH_LIMIT = 100
 """Maximum number of arrays and objects inside each other."""
 
+SPLIT_ADVICE = 'split the data into several smaller calls, or '
+"""The only words of `TooLarge` that may change. `call_later` stores the rest as an outcome."""
+
 _encode = msgspec.json.Encoder().encode
 decode = msgspec.json.Decoder().decode
 
@@ -82,8 +85,8 @@ def _check_bounds(action: str, data: bytes, size_limit: int) -> None:
     if len(data) > limit:
         raise TooLarge(
             f'parameters of {action!r} are too large: {len(data)} bytes, and the limit is {limit} '
-            f'({size_limit / (1 << 20):.3g} MiB less the command name); store large values '
-            'outside the cluster, and pass only their file names or URLs'
+            f'({size_limit / (1 << 20):.3g} MiB less the command name); {SPLIT_ADVICE}store '
+            'large values outside the cluster, and pass only their file names or URLs'
         )
     if data.count(b'[') + data.count(b'{') > DEPTH_LIMIT and _is_too_deep(data):
         raise InvalidParameters(

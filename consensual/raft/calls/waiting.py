@@ -143,12 +143,14 @@ class _LocalLine:
     is_blocked: the latest check has found the condition false, or has failed.
     is_split: it is a shared line, and sends all its callers on; see `_Split`.
     error: the temporary error of the latest attempt, if it had one.
+    was_unmet: a node has told a caller to wait. If not, a timeout must not blame the condition.
     """
 
     def __init__(self) -> None:
         self.callers = self.streak = self.in_flight = 0
         self.trusted_until = self.left_at = -inf
-        self.is_blocked = self.is_split = self._is_checking = self._is_scheduled = False
+        self.is_blocked = self.is_split = self.was_unmet = False
+        self._is_checking = self._is_scheduled = False
         self.error: ConsensualError | None = None
         self.loop = get_running_loop()
         # The result of each future says whether its caller has to check the condition.
@@ -208,6 +210,7 @@ class _Call(Struct, eq=False):
     attempt_time: float
     timeout: float | None
     deadline: float
+    obstacle: str
     siblings: Siblings | None = None
 
 
@@ -263,6 +266,7 @@ class Conditions:
         group: Hashable = None,
         attempt_time: float | None = None,
         family: Hashable = None,
+        obstacle: str = '',
     ) -> Any:
         """Wait until a command was applied, and return its result; see `Node.execute_when`.
 
@@ -270,6 +274,7 @@ class Conditions:
         group: equal for calls of this command whose conditions are always equal. Default: `text`.
         attempt_time: seconds for one attempt, instead of the default.
         family: like `group`, for `when` alone. Default: `group`.
+        obstacle: what it means for the caller that the condition has not held, for the error.
         """
         _check_wait_timeout(timeout)
         if self._count >= LIMIT:
@@ -280,7 +285,9 @@ class Conditions:
         family = group if family is None else family
         attempt_time = attempt_time or self._timeout
         deadline = inf if timeout is None else get_running_loop().time() + timeout
-        call = _Call(action, text, (action, family), send, attempt_time, timeout, deadline)
+        call = _Call(
+            action, text, (action, family), send, attempt_time, timeout, deadline, obstacle
+        )
         if group != family:
             with suppress(_Split):
                 return await self._execute_in((action, family, _SHARED), call, self._check_or_split)
@@ -303,10 +310,18 @@ class Conditions:
                 self._close_line(key)
         if outcome is not None:
             return outcome[0]
+        raise TimeoutError(self._explain_timeout(line, call))
+
+    def _explain_timeout(self, line: _LocalLine, call: _Call) -> str:
         failure = f'{call.action!r} was not applied'
+        within = f'within {call.timeout:g} s'
         if reason := line.error or self._describe_outage():
-            raise TimeoutError(f'{failure} within {call.timeout:g} s: {reason}')
-        raise TimeoutError(f'{failure}: its condition did not hold within {call.timeout:g} s')
+            return f'{failure} {within}: {reason}'
+        if call.timeout != 0 and not line.was_unmet:
+            return f'{failure} {within}: the cluster was too busy, or did not respond'
+        if call.obstacle:
+            return f'{failure}: {call.obstacle}'
+        return f'{failure}: its condition did not hold {within}'
 
     def _open_line(self, key: Hashable, timeout: float | None) -> _LocalLine:
         line = self._idle.pop(hash(key), None)
@@ -370,6 +385,8 @@ class Conditions:
             if available > 0:
                 outcome = await call.send(timeout=min(call.attempt_time, available))
                 line.error = None
+                if outcome is None:
+                    line.was_unmet = True
         except ClusterError as error:  # nothing was applied
             line.error = error
             await self._pause_after(error, call)
@@ -408,6 +425,7 @@ class Conditions:
             if has_waited or seen != HOLDS:
                 line.streak = 0
                 line.error = None
+                line.was_unmet = True
         line.trusted_until = line.loop.time() + self._trust_time
 
     async def _check(self, call: _Call, seen: str) -> str:

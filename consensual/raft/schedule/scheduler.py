@@ -27,6 +27,7 @@ from consensual.raft.errors import (
     InvariantViolated,
     LeaseLost,
     NotInUse,
+    TooLarge,
     UnknownAction,
 )
 from consensual.raft.handlers import (
@@ -125,19 +126,24 @@ class Scheduler:
             )
         if key is not None:
             _check_key(key)
-        if not isinstance(action, str) and self._encode_call is not None:
-            name, text = self._encode_call(action, arguments, keywords)
-            handler = self._find_handler(name, active)
-            parameters.check(name, text, handler.size_limit)
-        elif isinstance(action, str) and len(arguments) <= 1 and not keywords:
-            name = action
-            handler = self._find_handler(action, active)
-            text = parameters.encode(name, arguments[0] if arguments else None, handler.size_limit)
-        else:
-            raise InvalidParameters(
-                'invalid arguments for call_later: pass the name of a command, and its parameters '
-                'as one positional argument'
-            )
+        try:
+            if not isinstance(action, str) and self._encode_call is not None:
+                name, text = self._encode_call(action, arguments, keywords)
+                handler = self._find_handler(name, active)
+                parameters.check(name, text, handler.size_limit)
+            elif isinstance(action, str) and len(arguments) <= 1 and not keywords:
+                name = action
+                handler = self._find_handler(action, active)
+                value = arguments[0] if arguments else None
+                text = parameters.encode(name, value, handler.size_limit)
+            else:
+                raise InvalidParameters(
+                    'invalid arguments for call_later: pass the name of a command, and its '
+                    'parameters as one positional argument'
+                )
+        except TooLarge as error:
+            # Nodes store this text as the outcome of the command, so all releases must agree on it.
+            raise TooLarge(str(error).replace(parameters.SPLIT_ADVICE, '')) from None
         text = _fit(name, text, handler, active)
         is_cleanup = key is not None and key.endswith(CLEANUP_KEY)  # after the path of its part
         if not is_cleanup or active.release < 5:

@@ -63,12 +63,12 @@ def test_timeout_of_a_put_names_an_outage_that_began_during_its_wait(scene):
         put.result()
 
 
-def test_timeout_of_a_put_names_its_condition_after_the_outage(scene):
+def test_timeout_of_a_put_names_the_full_queue_after_the_outage(scene):
     scene.begin_outage()
     put = scene.call(with_timeout(scene.queue.put, 20)('mail'))
     scene.simulation.run(10)
     scene.end_outage()
-    with pytest.raises(TimeoutError, match='its condition did not hold'):
+    with pytest.raises(TimeoutError, match='the queue was full'):
         put.result()
 
 

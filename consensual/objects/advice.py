@@ -1,0 +1,55 @@
+"""What errors tell a caller about its own situation.
+
+Inside of a command, the text of an error is an outcome that nodes store and compare, so it cannot
+be improved. The words here reach only callers outside of commands, and any release may change them.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Annotated, Any, get_args, get_origin
+
+from msgspec import Meta
+
+from consensual.objects.upgrades.ready_parts import PACKAGE
+
+_FULL = 'the queue was full. Run more workers, or raise its limit with configure(max_size=…)'
+
+OBSTACLES = {
+    f'{PACKAGE}queue.Queue.put': _FULL,
+    f'{PACKAGE}queue.Queue.put_many': _FULL,
+    f'{PACKAGE}queue.Queue.claim': 'no job was ready',
+    f'{PACKAGE}queue.Queue.consensual_claim': 'no job was ready',
+    f'{PACKAGE}semaphore.Semaphore.claim': 'too few permits were free',
+    f'{PACKAGE}group.Group.claim': 'another member had that name',
+    f'{PACKAGE}barrier.Barrier.enter_round': 'the present round was full',
+    f'{PACKAGE}barrier.Barrier.await_roll_call': 'too few callers had arrived',
+    f'{PACKAGE}barrier.Barrier.await_round': 'too few callers had arrived',
+}
+"""For each built-in command that waits: what it means that its condition has not held."""
+
+
+def obstacle_of(function: Callable[..., object]) -> str:
+    """Return why a call of a conditional command was not applied; '' if it is a user's command."""
+    return OBSTACLES.get(f'{function.__module__}.{function.__qualname__}', '')
+
+
+def advise_on_lists(arguments: Mapping[str, object], hints: Mapping[str, Any]) -> str:
+    """Return what to do about an argument that does not fit its list parameter; otherwise ''."""
+    for name, value in arguments.items():
+        hint = hints[name]
+        constraints: list[object] = []
+        if get_origin(hint) is Annotated:
+            hint, *constraints = get_args(hint)
+        if list not in (hint, get_origin(hint)):
+            continue
+        if isinstance(value, list):
+            if _is_too_long(value, constraints):
+                return f'split {name} into several smaller calls'
+        # A list of the characters or keys would be accepted, but is hardly what was meant.
+        elif isinstance(value, Iterable) and not isinstance(value, str | bytes | Mapping):
+            return f'pass list(…) as {name}'
+    return ''
+
+
+def _is_too_long(value: list[object], constraints: Iterable[object]) -> bool:
+    limits = (each.max_length for each in constraints if isinstance(each, Meta))
+    return any(limit is not None and len(value) > limit for limit in limits)
