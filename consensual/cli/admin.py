@@ -15,8 +15,17 @@ from msgspec import convert
 from yarl import URL
 
 from consensual._net.limits import ATTACH_LIMIT, MAX_LAG
-from consensual.cli.cluster_status import check_members, count_of, fetch_learners, is_same
+from consensual.cli.cluster_status import (
+    TIMEOUT,
+    Status,
+    check_members,
+    count_of,
+    fetch_cluster,
+    fetch_learners,
+    is_same,
+)
 from consensual.cli.config import member_argument
+from consensual.cli.describe import fetch_overviews
 from consensual.cli.rest_client import (
     DONE,
     FAILED,
@@ -27,9 +36,11 @@ from consensual.cli.rest_client import (
     add_options,
 )
 from consensual.cli.status import describe_transfer
-from consensual.cli.terminal import printable, printable_json
+from consensual.cli.terminal import printable, printable_json, warn
 from consensual.cli.text_input import read_standard_input
+from consensual.cli.versions import describe_laggards, find_rollout
 from consensual.raft import Verification
+from consensual.raft.rollout import Rollout
 
 CHANGE_TIMEOUT, CAPTURE_TIMEOUT = 30.0, 60.0
 """Default timeouts, in seconds: for a change of the cluster, and for work on the whole state."""
@@ -140,7 +151,8 @@ def add_to(commands: Any) -> None:
         description='Activate the features of a new release of consensual, or of a new version of\n'
         'your application, if all members run it. Print what is active then. After that, no\n'
         'member can go back to an earlier version. The states of the members are compared\n'
-        'first. If they differ, nothing is changed.',
+        'first. If they differ, nothing is changed.\n\n'
+        'Members that lack something are named on standard error. The exit status is 0 then, too.',
     )
     parser.add_argument(
         '--ignore-replicas',
@@ -224,9 +236,28 @@ async def change_role(client: RestClient, options: argparse.Namespace) -> int:
     """Promote replicas, or demote voters."""
     await check_members(client, options.urls)
     urls = [str(url) for url in options.urls]
+    before = await _status_before(client)
     await client.ask('POST', f'/members/{options.change}', urls, timeout=options.timeout)
     print(f'{options.change}d {" ".join(urls)}')
+    role = 'voter' if options.change == 'promote' else 'replica'
+    for url in urls:
+        if any(is_same(url, member) for member in before.get(f'{role}s', ())):
+            warn(f'{url} was a {role} already')
     return DONE
+
+
+async def _status_before(client: RestClient) -> Status:
+    """Return a node's status, to tell afterwards whether a command has changed anything.
+
+    It is empty if the request fails: the command itself then reports what is wrong.
+    """
+    try:
+        status: Status = await client.ask('GET', '/status', timeout=TIMEOUT)
+    except Unreachable:
+        raise
+    except RequestError:
+        return {}
+    return status
 
 
 async def _print_transfers(client: RestClient) -> None:
@@ -284,8 +315,11 @@ async def transfer(client: RestClient, options: argparse.Namespace) -> int:
     if options.url is not None:
         await check_members(client, [options.url])
     url = None if options.url is None else str(options.url)
+    before = {} if url is None else await _status_before(client)
     result = await client.ask('POST', '/leadership', url, timeout=options.timeout)
     print(printable(str(result['leader'])).removesuffix('/'))
+    if is_same(before.get('leader'), result['leader']):
+        warn(f'{url} was the leader already')
     return DONE
 
 
@@ -296,6 +330,11 @@ async def snapshot(client: RestClient, options: argparse.Namespace) -> int:
     result = await client.ask('POST', path, timeout=options.timeout, **query)
     kind = 'agreed snapshot' if options.all else 'snapshot'
     print(f'{kind} up to entry {result["snapshot_index"]}')
+    if not result['snapshot_index']:
+        warn(
+            'no snapshot was taken, because the node has applied no entries, or its state machine '
+            'has no snapshot()'
+        )
     return DONE
 
 
@@ -306,6 +345,8 @@ async def verify(client: RestClient, options: argparse.Namespace) -> int:
     for sentence in [*verification.sentences, verification.advice]:
         if sentence:
             print(printable(sentence))
+    if len(verification.agreeing) == 1 and not verification.differing:
+        warn('only one member has reported its state, so nothing was compared')
     # A single node, or none, was not compared with any other.
     is_compared = len(verification.agreeing) > 1 or not verification.unverified
     return DONE if is_compared and not verification.differing else FAILED
@@ -314,14 +355,40 @@ async def verify(client: RestClient, options: argparse.Namespace) -> int:
 async def upgrade(client: RestClient, options: argparse.Namespace) -> int:
     """Activate the protocol version and the feature flags that all members support; print them.
 
-    See docs/operations/upgrades.md.
+    That succeeds also if there is nothing to activate, so say what was left out, and why. See
+    docs/operations/upgrades.md.
     """
+    _, before = await _fetch_versions(client)
     query: dict[str, Any] = {'ignore_replicas': 'true'} if options.ignore_replicas else {}
     result = await client.ask(
         'POST', '/upgrade', timeout=options.timeout, operation='true', **query
     )
     print(printable(f'in use: {result["in_use"]}'))
+    cluster, after = await _fetch_versions(client)
+    if cluster is None:
+        warn('the versions of the members are not known: check them with `consensual status`')
+        return DONE
+    laggards = describe_laggards(cluster, after, ignores_replicas=options.ignore_replicas)
+    is_unchanged = before.active is not None and before.active == after.active
+    if laggards:
+        warn('nothing was activated' if is_unchanged else 'only what all members have is active')
+        for line in laggards:
+            warn(line)
+        warn('start the new version on all members, then run this command again')
+    elif is_unchanged:
+        warn('nothing was activated: all that the members have is active already')
     return DONE
+
+
+async def _fetch_versions(client: RestClient) -> tuple[Status | None, Rollout]:
+    """Return the status of the cluster, or None if the request fails, and the members' versions."""
+    try:
+        cluster = await fetch_cluster(client, TIMEOUT)
+    except (
+        RequestError
+    ):  # it must neither prevent an upgrade, nor make one look as if it had failed
+        return None, Rollout(None, {})
+    return cluster, find_rollout(cluster, await fetch_overviews(client, cluster, TIMEOUT))
 
 
 async def solo(client: RestClient, options: argparse.Namespace) -> int:
@@ -406,8 +473,7 @@ async def warn_of_unapplied_entries(client: RestClient, options: argparse.Namesp
         return
     if unapplied > 0:
         text = f'{status["url"]} has stored log entries that it has not applied yet ({unapplied})'
-        text = f'{text}, so the result may lack data. {advice}'
-        print(f'consensual: {printable(text)}', file=sys.stderr)
+        warn(f'{text}, so the result may lack data. {advice}')
 
 
 def confirm(warning: str) -> bool:

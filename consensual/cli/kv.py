@@ -24,7 +24,7 @@ from consensual.cli.rest_client import (
     RestClient,
     add_options,
 )
-from consensual.cli.terminal import printable
+from consensual.cli.terminal import printable, warn
 from consensual.cli.text_input import number_argument
 from consensual.machines import watch
 
@@ -248,6 +248,8 @@ async def watch_(client: RestClient, options: argparse.Namespace) -> int:
 def _read_value(text: str, options: argparse.Namespace) -> Any:
     """Return the value that an argument means: with --text the text itself, else decoded JSON."""
     if options.text:
+        if text == '-':
+            warn('with --text, the value is the string "-": standard input is read only as JSON')
         return text
     try:
         return json_argument(text)

@@ -33,7 +33,7 @@ from consensual.cli.rest_client import (
     RestClient,
     add_options,
 )
-from consensual.cli.terminal import printable, printable_json, progress
+from consensual.cli.terminal import printable_json, progress, warn
 from consensual.cli.text_input import ENCODINGS, find_foreign_syntax, path_of
 from consensual.machines.kv.store import from_latin, parse_record
 from consensual.machines.parameters import ENCODED_LIMIT, KEY_LIMIT, Seconds, check_key
@@ -133,7 +133,7 @@ def add_to(subcommands: Any) -> None:
             try:
                 options.source = Source(_open(options.file, stack))
             except (OSError, ValueError) as error:
-                _warn(f'nothing was imported: {error}')
+                warn(f'nothing was imported: {error}')
                 return MISUSED
             except KeyboardInterrupt:
                 return 130  # 128 + SIGINT, as in shells
@@ -141,10 +141,6 @@ def add_to(subcommands: Any) -> None:
             return status
 
     parser.set_defaults(run=check_and_import)
-
-
-def _warn(text: str) -> None:
-    print(f'consensual: {printable(text)}', file=sys.stderr)
 
 
 def _bar(verb: str, done: int, total: int | None, unit: str = 'keys') -> str:
@@ -182,10 +178,13 @@ async def export(client: RestClient, options: argparse.Namespace) -> int:
             revision = page['revision']
             first_revision = first_revision or revision
     sys.stdout.flush()
+    if not exported:
+        cause = f'no key begins with {options.prefix!r}' if options.prefix else 'the store is empty'
+        warn(f'nothing was exported, because {cause}')
     if leased:
-        _warn(f'{leased} keys have a lease, which is not exported: imported, they will not expire')
+        warn(f'{leased} keys have a lease, which is not exported: imported, they will not expire')
     if revision != first_revision:
-        _warn('the store has changed during the export, so the keys are not those of one moment')
+        warn('the store has changed during the export, so the keys are not those of one moment')
     return DONE
 
 
@@ -325,11 +324,11 @@ async def import_(rest_client: RestClient, options: argparse.Namespace) -> int:
                 text = f'{_describe_end(last, error.unknown)}: {error.__cause__}'
                 raise RequestError(text, status) from error
             except CancelledError:
-                _warn(f'interrupted: {_describe_end(last, call.unknown)}')
+                warn(f'interrupted: {_describe_end(last, call.unknown)}')
                 raise
             finally:
                 for failure in failures:
-                    _warn(failure)
+                    warn(failure)
     print(f'imported {done - rejected} keys')
     if rejected:
         raise RequestError(f'{rejected} of {done} lines were rejected', FAILED)

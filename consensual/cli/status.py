@@ -6,7 +6,6 @@ See `cluster_status` for how it is fetched, and for what --wait waits for.
 import argparse
 import asyncio
 import json
-import re
 import sys
 from typing import Any
 
@@ -26,7 +25,12 @@ from consensual.cli.cluster_status import (
     wait_for_cluster,
     why_not_healthy,
 )
-from consensual.cli.describe import application_lines, fetch_application, is_key_value_store
+from consensual.cli.describe import (
+    application_lines,
+    fetch_overviews,
+    is_key_value_store,
+    merge_overviews,
+)
 from consensual.cli.rest_client import (
     DONE,
     FAILED,
@@ -37,7 +41,8 @@ from consensual.cli.rest_client import (
     add_options,
 )
 from consensual.cli.terminal import printable
-from consensual.raft import RELEASE
+from consensual.cli.versions import describe_application, describe_protocol, find_rollout
+from consensual.raft.overview import Overview
 from consensual.raft.validation import id_of
 
 HEAD = ('node', 'role', 'term', 'leader', 'last', 'commit', 'applied', 'snapshot', '')
@@ -118,14 +123,8 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
             cluster = await fetch_cluster(client, options.timeout)
             if cluster['leader'] is not None:
                 result = FAILED if options.check and cluster['problems'] else DONE
-            application = await fetch_application(client, cluster, options.timeout)
-            if options.json:
-                shown = None if application is None else replace(application, methods=[])
-                text = json.dumps({**cluster, 'application': to_builtins(shown)})
-            else:
-                # A replay matters only to those who edit the code of commands.
-                members = table(cluster, shows_replay=not is_key_value_store(application))
-                text = '\n'.join([members, *application_lines(application)])
+            overviews = await fetch_overviews(client, cluster, options.timeout)
+            text = _as_json(cluster, overviews) if options.json else _as_text(cluster, overviews)
         except RequestError as error:
             if not options.watch:
                 raise
@@ -138,11 +137,32 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
         await asyncio.sleep(INTERVAL)
 
 
-def table(cluster: Status, *, shows_replay: bool = True) -> str:
-    """Return the status of the cluster as a table: a summary, a head, members, and problems."""
+def _as_json(cluster: Status, overviews: dict[str, Overview]) -> str:
+    application = merge_overviews(overviews)
+    if application is not None:  # without the long descriptions of its code
+        application = replace(application, methods=[], program=None, active_program=None)
+    is_waiting = find_rollout(cluster, overviews).has_new_application
+    return json.dumps(
+        {**cluster, 'application': to_builtins(application), 'has_inactive_application': is_waiting}
+    )
+
+
+def _as_text(cluster: Status, overviews: dict[str, Overview]) -> str:
+    application = merge_overviews(overviews)
+    note = describe_application(cluster, find_rollout(cluster, overviews))
+    # A replay matters only to those who edit the code of commands.
+    members = table(cluster, shows_replay=not is_key_value_store(application), note=note)
+    return '\n'.join([members, *application_lines(application)])
+
+
+def table(cluster: Status, *, shows_replay: bool = True, note: str = '') -> str:
+    """Return the status of the cluster as a table: a summary, a head, members, and problems.
+
+    note: a further part of the summary.
+    """
     rows = [HEAD, *(_row(status, cluster, shows_replay) for status in cluster['members'])]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = [_summary(cluster)]
+    lines = [_summary(cluster, note)]
     for row in rows:
         cells = [
             text.rjust(width) if head in NUMBER_COLUMNS else text.ljust(width)
@@ -153,28 +173,19 @@ def table(cluster: Status, *, shows_replay: bool = True) -> str:
     return '\n'.join(lines)
 
 
-def _summary(cluster: Status) -> str:
+def _summary(cluster: Status, note: str) -> str:
     if cluster['cluster_id'] is None:
         return 'no cluster'
-    change = '' if cluster['stable'] else ', membership change in progress'
-    leader = 'no leader' if cluster['leader'] is None else f'led by {_name(cluster["leader"])}'
-    protocol = _protocol_note(cluster)
-    differ = ', states differ: run `consensual verify`' * any(
-        each.get('differing') for each in cluster['members']
-    )
-    return printable(f'cluster {cluster["cluster_id"]}, {leader}{change}{protocol}{differ}')
-
-
-def _protocol_note(cluster: Status) -> str:
-    """Return a note with the active protocol version, if this release has a newer one."""
-    versions = []
-    for member in cluster['members']:
-        found = re.match('consensual ([0-9]+)', member.get('in_use', ''))
-        # A node that is still joining knows neither the voters nor the version.
-        if found and member['voters'] and member['cluster_id'] == cluster['cluster_id']:
-            versions.append(int(found[1]))
-    active = max(versions, default=RELEASE)  # a member that lags has missed the activation
-    return f', protocol version {active} is still active' if active < RELEASE else ''
+    has_differences = any(each.get('differing') for each in cluster['members'])
+    parts = [
+        f'cluster {cluster["cluster_id"]}',
+        'no leader' if cluster['leader'] is None else f'led by {_name(cluster["leader"])}',
+        '' if cluster['stable'] else 'membership change in progress',
+        describe_protocol(cluster),
+        note,
+        'states differ: run `consensual verify`' if has_differences else '',
+    ]
+    return printable(', '.join(filter(None, parts)))
 
 
 def _row(status: Status, cluster: Status, shows_replay: bool) -> tuple[str, ...]:

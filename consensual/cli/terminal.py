@@ -21,6 +21,12 @@ def printable(text: str) -> str:
     return escape(text).encode(encoding, 'backslashreplace').decode(encoding)
 
 
+def warn(text: str) -> None:
+    """Print a remark on standard error, where it disturbs no script that reads the result."""
+    sys.stdout.flush()  # so that both appear in order
+    print(f'consensual: {printable(text)}', file=sys.stderr)
+
+
 def printable_json(text: str, encoding: str) -> str:
     r"""Return JSON text in which `\u` escapes replace what a terminal cannot or must not show.
 

@@ -1,0 +1,87 @@
+"""What `status` and `upgrade` say about versions that are not active yet."""
+
+import re
+from collections.abc import Mapping
+
+from msgspec import convert
+from yarl import URL
+
+from consensual import __version__
+from consensual.cli.cluster_status import Status, is_replica
+from consensual.raft import RELEASE
+from consensual.raft.overview import Overview
+from consensual.raft.rollout import MemberVersion, Rollout
+from consensual.raft.validation import id_of
+
+
+def find_rollout(cluster: Status, overviews: Mapping[str, Overview]) -> Rollout:
+    """Return the versions of the members.
+
+    overviews: by URL, with the most advanced member first. One that lags may have missed an
+        activation.
+    """
+    members = {}
+    for status in cluster['members']:
+        if (overview := overviews.get(status['url'])) is not None:
+            members[status['url']] = MemberVersion(overview.program, overview.is_held)
+        else:  # a relayed status has these fields itself
+            members[status['url']] = convert(status, MemberVersion)
+    known = (each.active_program for each in overviews.values())
+    return Rollout(next(filter(None, known), None), members)
+
+
+def describe_protocol(cluster: Status) -> str:
+    """Return a note with the active protocol version, if this release has a newer one."""
+    versions = []
+    for member in cluster['members']:
+        found = re.match('consensual ([0-9]+)', member.get('in_use', ''))
+        # A node that is still joining knows neither the voters nor the version.
+        if found and member['voters'] and member['cluster_id'] == cluster['cluster_id']:
+            versions.append(int(found[1]))
+    active = max(versions, default=RELEASE)  # a member that lags has missed the activation
+    return f'protocol version {active} is still active' if active < RELEASE else ''
+
+
+def describe_application(cluster: Status, rollout: Rollout) -> str:
+    """Return a note if a member has a version of the application that is not active, and why."""
+    if not rollout.has_new_application:
+        return ''
+    awaited = []
+    for status in cluster['members']:
+        if rollout.knows(status['url']):
+            is_awaited = bool(rollout.find_missing_application(status['url']))
+        else:  # no activation waits for a replica that is down
+            is_awaited = 'error' in status and not is_replica(status, cluster)
+        if is_awaited:
+            awaited.append(_name_of(status))
+    note = 'the previous application version is still active'
+    if awaited:
+        return f'{note} (the new one waits for {", ".join(awaited)})'
+    return f'{note} (the new one is held)' if rollout.is_held else note
+
+
+def describe_laggards(cluster: Status, rollout: Rollout, *, ignores_replicas: bool) -> list[str]:
+    """Return a line for each member that lacks what another one has, or that does not tell."""
+    lines = []
+    for status in cluster['members']:
+        if is_replica(status, cluster) and (ignores_replicas or 'error' in status):
+            continue
+        if text := _describe_lack(status, rollout):
+            lines.append(f'{_name_of(status)} {text}')
+    return lines
+
+
+def _describe_lack(status: Status, rollout: Rollout) -> str:
+    url = status['url']
+    if rollout.knows(url):
+        missing = rollout.find_missing_release(url), rollout.find_missing_application(url)
+        names = ' and '.join(filter(None, missing))
+        return f'lacks {names}' if names else ''
+    release = status.get('version', 'one before 0.5')  # it is reported since 0.5
+    if 'error' in status or release == __version__:
+        return 'has not told this command its version'
+    return f'still runs an earlier release of consensual: {release}'
+
+
+def _name_of(status: Status) -> str:
+    return id_of(URL(status['url'])) or str(status['url'])

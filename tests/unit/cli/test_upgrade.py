@@ -1,0 +1,163 @@
+"""`status` and `upgrade` say which version is not active yet, and which members it waits for."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from consensual import Cluster, command
+from consensual.raft import RELEASE
+from consensual.testing.free_ports import free_url
+from tests.support.waiting import until
+from tests.unit.cli.served_cluster import Output, consensual
+from tests.unit.objects.clusters import use_protocol
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.more]
+
+STILL_ACTIVE = 'the previous application version is still active'
+ADVICE = 'consensual: start the new version on all members, then run this command again'
+
+
+@dataclass
+class Till:
+    cash: int = 0
+
+    @command
+    def pay(self, amount: int) -> None:
+        self.cash += amount
+
+
+@dataclass
+class WithAttribute(Till):
+    total: int = 0
+
+
+@dataclass
+class WithCommand(Till):
+    @command
+    def empty(self) -> None:
+        self.cash = 0
+
+
+@dataclass
+class WithWiderType(Till):
+    @command
+    def pay(self, amount: int | None) -> None:
+        self.cash += amount or 0
+
+
+class Deployment:
+    """Two nodes with `hold`, which can be restarted with another version."""
+
+    def __init__(self, folder: Path) -> None:
+        self.urls = [str(free_url()), str(free_url())]
+        self.names = [url.removeprefix('http://') for url in self.urls]
+        self.clusters: dict[int, Cluster[Any]] = {}
+        self._folder = folder
+
+    async def start(self, number: int, kind: type = Till, **options: Any) -> None:
+        if number in self.clusters:
+            await self.clusters[number].stop()
+        url = self.urls[number]
+        self.clusters[number] = Cluster(
+            url, peers=self.urls, state=kind(), data=self._folder, hold=True, **options
+        )
+        await self.clusters[number].start()
+
+    async def run(self, *arguments: str) -> int:
+        await asyncio.gather(*(each.ready() for each in self.clusters.values()))
+        for cluster in self.clusters.values():
+            await cluster.node.ensure_linearizable(timeout=60)
+        return await consensual(*arguments, '--node', self.urls[0], '--timeout', 60)
+
+
+@asynccontextmanager
+async def deployed(folder: Path) -> AsyncIterator[Deployment]:
+    deployment = Deployment(folder)
+    try:
+        await deployment.start(0)
+        await deployment.start(1)
+        await asyncio.gather(*(each.ready() for each in deployment.clusters.values()))
+        yield deployment
+    finally:
+        await asyncio.gather(*(each.stop() for each in deployment.clusters.values()))
+
+
+@pytest.mark.parametrize(
+    ('kind', 'changes', 'missing'),
+    [
+        (Till, ['fee\x1b'], "the change 'fee\\x1b'"),
+        (WithAttribute, [], "the attribute 'total'"),
+        (WithCommand, [], "the command 'empty'"),
+        (WithWiderType, [], "the new type of the parameter 'amount' of 'pay'"),
+    ],
+)
+async def test_new_application_waits_for_a_member_then_is_held_and_then_activated(
+    kind: type, changes: list[str], missing: str, tmp_path: Path, capsys: Output
+) -> None:
+    async with deployed(tmp_path) as deployment:
+        late = deployment.names[1]
+        await deployment.start(0, kind, changes=changes)
+        assert await deployment.run('status') == 0
+        assert f'{STILL_ACTIVE} (the new one waits for {late})\n' in capsys.readouterr().out
+        assert await deployment.run('upgrade') == 0
+        out, err = capsys.readouterr()
+        assert out == f'in use: consensual {RELEASE}\n'
+        lines = ['consensual: nothing was activated', f'consensual: {late} lacks {missing}', ADVICE]
+        assert err.splitlines() == lines
+
+        await deployment.start(1, kind, changes=changes)
+        assert await deployment.run('status') == 0
+        assert f'{STILL_ACTIVE} (the new one is held)\n' in capsys.readouterr().out
+        assert await deployment.run('status', '--json') == 0
+        assert json.loads(capsys.readouterr().out)['has_inactive_application'] is True
+
+        assert await deployment.run('upgrade') == 0
+        assert capsys.readouterr().err == ''
+        assert await deployment.run('status') == 0
+        assert 'still active' not in capsys.readouterr().out
+        assert await deployment.run('upgrade') == 0
+        assert 'nothing was activated: all that the members have' in capsys.readouterr().err
+
+
+async def test_upgrade_that_activates_a_part_names_the_member_that_lacks_the_rest(
+    tmp_path: Path, capsys: Output
+) -> None:
+    async with deployed(tmp_path) as deployment:
+        await deployment.start(0, changes=['fee'])
+        await deployment.start(1, changes=['fee', 'tax'])
+        assert await deployment.run('upgrade') == 0
+    assert capsys.readouterr().err.splitlines() == [
+        'consensual: only what all members have is active',
+        f"consensual: {deployment.names[0]} lacks the change 'tax'",
+        ADVICE,
+    ]
+
+
+async def test_new_release_is_not_taken_for_a_new_application(
+    tmp_path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_protocol(monkeypatch, RELEASE - 1)
+    async with deployed(tmp_path) as deployment:
+        monkeypatch.undo()
+        await deployment.start(0)
+        assert await deployment.run('status') == 0
+        assert f', protocol version {RELEASE - 1} is still active\n' in capsys.readouterr().out
+        assert await deployment.run('upgrade') == 0
+    assert f'{deployment.names[1]} lacks protocol version {RELEASE}\n' in capsys.readouterr().err
+
+
+async def test_new_application_waits_for_a_voter_that_is_down(
+    tmp_path: Path, capsys: Output
+) -> None:
+    async with deployed(tmp_path) as deployment:
+        await deployment.clusters[1].stop()
+        await deployment.start(0, changes=['fee'])
+        await until(lambda: deployment.clusters[0].node.status.voters)
+        await consensual('status', '--node', deployment.urls[0], '--timeout', 60)
+    assert f'(the new one waits for {deployment.names[1]})\n' in capsys.readouterr().out
