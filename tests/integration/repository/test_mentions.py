@@ -43,6 +43,15 @@ FILE_TYPES = 'db', 'example', 'json', 'key', 'md', 'pem', 'py', 'service', 'toml
 OTHER_NAMES = 'client.token', 'consensual.http.server', 'node.first_index'
 """A file, a logger, and a column in SQL."""
 
+BARE = re.compile(r'`@?([a-z]+(?:_[a-z]+)+(?=[`(])|[a-z]+(?=\())')
+"""A function, method or argument without its class, such as `put_many` or `solo()`."""
+
+FOREIGN_PAGES = 'CHANGELOG.md', 'CONTRIBUTING.md', 'metrics.md', 'migration.md', 'patroni.md'
+"""Their bare names are also those of other programs, of tests, of metrics, or of the past."""
+
+FOREIGN_NAMES = 'exclude_unset', 'first_piece', 'full_fsync', 'sell'
+"""Bare names of other libraries, of SQL columns, and of examples that have no code."""
+
 PATH = re.compile(r'(?<![\w/.])docs/[\w/-]+\.md(?:#[\w-]+)?')
 LINK = re.compile(r'\]\((?!\w+:)([^)\s]+)\)')
 TITLES = (
@@ -149,10 +158,33 @@ def find_missing_names(text: str, _: Path) -> Iterator[str]:
             yield dotted
 
 
+@cache
+def find_identifiers() -> set[str]:
+    """Return the words in the code of the package and the examples, apart from its prose."""
+    words = set(FOREIGN_NAMES)
+    for path in MODULES:
+        for node in ast.walk(ast.parse(path.read_text(encoding='utf-8'))):
+            for _, value in ast.iter_fields(node):
+                if isinstance(value, str) and ' ' not in value:
+                    words.update(re.findall(r'\w+', value))
+        words.add(path.stem)
+    return words
+
+
+def find_missing_bare_names(text: str, file: Path) -> Iterator[str]:
+    """Without its class, a name can be of anything in the library, or in the page's own code."""
+    names = set(BARE.findall(text)) - find_identifiers()
+    if names and file.name not in FOREIGN_PAGES:
+        code = ' '.join(block for _, block in BLOCK.findall(file.read_text(encoding='utf-8')))
+        yield from names - set(re.findall(r'\w+', code))
+
+
 Finder = Callable[[str, Path], Iterator[str]]
 
 
-@pytest.mark.parametrize('find', [find_missing_pages, find_missing_sections, find_missing_names])
+@pytest.mark.parametrize(
+    'find', [find_missing_pages, find_missing_sections, find_missing_names, find_missing_bare_names]
+)
 def test_what_a_text_names_exists(find: Finder) -> None:
     missing = {
         f'{file.relative_to(ROOT)}: {mention}'
@@ -177,6 +209,8 @@ def test_what_a_text_names_exists(find: Finder) -> None:
         (find_missing_names, 'await node.operations.reset() first', 'reset'),
         (find_missing_names, '`solo` and `leave` are methods of `node.operations`', 'solo'),
         (find_missing_names, 'See `Queue.put_many`.', 'many'),
+        (find_missing_bare_names, 'Call `put_many`.', 'many'),
+        (find_missing_bare_names, 'Call `solo()`.', 'solo'),
         (find_missing_names, 'Import `consensual.raft.Node`.', 'Node'),
     ],
 )
