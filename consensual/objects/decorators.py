@@ -79,12 +79,22 @@ def command(
         waits until the condition holds, and is applied only if it still holds then. It waits
         without a limit, unless it is made by `with_timeout`; see `Node.execute_when`.
     unless: a condition under which a call waits neither for `when` nor for its turn, such as that
-        it is a duplicate. Calls take turns if they give `when` equal arguments.
+        it is a duplicate. Each call checks it first, and the node watches it during the wait. If
+        very many calls wait, further ones wait in their own process, and notice a change of
+        `unless` only when the node has space for them; see docs/reference/limits.md.
     raises: a class of exceptions, or several. The caller gets a copy of such an exception, with its
         `args` and the attributes that are annotated or plain JSON, instead of `ProcessorFailed`. It
         is not logged. Of the errors of this library, only `QuotaExceeded` can be declared.
     urgent: under overload, the command overtakes those that wait for admission. This is for cheap
         commands that renew or release something.
+
+    Processes that wait take turns if they give `when` equal arguments. A change wakes the first
+    process, and further ones while the condition still holds. A dead process is skipped after a
+    heartbeat. A call with a timeout of 0 does not wait for its turn.
+
+    A call by name, as by REST or `Node.execute`, ignores the condition. To respect it, append a
+    question mark to the name: `enter?` makes one attempt, and returns `[result]`, or `null` if the
+    condition does not hold.
 
     Raises `InvalidParameters` for arguments that do not fit, and the errors of `Node.execute`.
     """

@@ -17,7 +17,8 @@ MAX_DELAY = 1e8
 class Delivery(Generic[T]):
     """A job that a worker has taken.
 
-    id: the number that `put` returned. It is the same in each delivery of the job.
+    id: the number that `put` returned. It is the same in each delivery of the job, so it can
+        serve as an idempotency key. It is unique only within its queue.
     attempt: 1 in the first delivery.
     token: the fencing token. It is greater than that of each earlier delivery of this queue.
     """
@@ -56,10 +57,12 @@ class JobStatus:
 
 @dataclass(frozen=True)
 class FailedJob(Generic[T]):
-    """A job that gets no further attempt.
+    """A job that gets no further attempt: a dead letter. It stays until it is retried or dropped.
 
-    error, time: why and when its last attempt failed, by the cluster's clock (`Context.time`).
-        The time is None if that was not recorded.
+    error: the type, message and notes of the exception in its last attempt. To store where that was
+        raised, let the handler call `error.add_note(traceback.format_exc(-3))`.
+    time: when that attempt failed, by the cluster's clock (`Context.time`); None if that was not
+        recorded.
     """
 
     item: T
@@ -71,7 +74,9 @@ class FailedJob(Generic[T]):
 
 @dataclass(frozen=True)
 class Retry:
-    """When a job is tried again. By default after 5, 20, 80 and 320 s, or up to half as much more.
+    """When a job is tried again: exponential backoff with jitter.
+
+    By default, the pauses are 5, 20, 80 and 320 s, or up to half as much more.
 
     delay: seconds after the first attempt. No pause is shorter than the queue's `retry_delay`.
     factor: each pause is so many times as long as the one before.

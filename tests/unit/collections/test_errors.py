@@ -1,6 +1,7 @@
 """The errors of the collections name the caller's situation, and what to do."""
 
 import asyncio
+import traceback
 from dataclasses import dataclass, field
 
 import pytest
@@ -10,6 +11,7 @@ from consensual import (
     Overloaded,
     TooLarge,
     command,
+    direct,
     prepare,
     with_timeout,
 )
@@ -18,7 +20,7 @@ from consensual.collections import Barrier, Group, Queue, Semaphore
 from consensual.raft.calls.waiting import Conditions
 from consensual.raft.errors import NoLeader
 from tests.unit.collections.sites import QUOTA, Site, serving
-from tests.unit.collections.workers import one_node
+from tests.unit.collections.workers import one_node, working
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]
 
@@ -128,3 +130,29 @@ async def test_put_many_gives_no_advice_that_would_add_the_wrong_jobs(items):
             await queue.put_many(items)
     assert 'list(' not in str(raised.value)
     assert 'smaller calls' not in str(raised.value)
+
+
+async def test_error_of_a_job_has_the_traceback_that_its_handler_adds_as_a_note():
+    async def load_icon(page):
+        try:
+            return page['icon']
+        except KeyError as error:
+            error.add_note(traceback.format_exc(-3))
+            raise
+
+    async with one_node(pages := Queue[dict[str, str]](max_attempts=1)), working(pages, load_icon):
+        status = await pages.wait(await pages.put({}))
+    assert status.error.startswith("KeyError: 'icon'\nTraceback")
+    assert "return page['icon']" in status.error
+
+
+async def test_command_can_declare_the_error_of_a_direct_put_into_a_full_queue():
+    class Twice(Office):
+        @command(raises=TimeoutError)
+        def put_twice(self) -> None:
+            direct(self.full.put)('a')
+            direct(self.full.put)('b')
+
+    async with one_node(office := Twice()):
+        with pytest.raises(TimeoutError, match='cannot wait'):
+            await office.put_twice()
