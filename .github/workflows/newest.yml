@@ -1,5 +1,6 @@
-# Tests weekly with the newest versions of all dependencies, which requirements-lock.txt does not name yet.
-name: Newest versions
+# Runs weekly what would decay unnoticed: the tests with the newest versions of all dependencies, which
+# requirements-lock.txt does not name yet, and the checks that take too long for each change.
+name: Weekly
 on:
   schedule:
     - cron: '17 4 * * 1'
@@ -12,6 +13,8 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # tests run the code of the previous release
       - uses: actions/setup-python@v5
         with:
           python-version: '3.x'
@@ -23,3 +26,32 @@ jobs:
         env:
           PYTHON: python
       - run: .venv/bin/python -m pytest -p tests.on_uvloop tests/unit/raft/node --numprocesses 8
+  long:
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version: '3.11'
+      - run: ./run-tests.sh --long
+        env:
+          PYTHON: python
+  mutants:
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        options: ['--jobs 4', '--tests'] # those that the simulator kills, and those that a test kills
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version: '3.11'
+      - run: python .ci/environment.py .ci/requirements-tests-more.txt
+      - run: .venv/bin/python -m tests.integration.mutants ${{ matrix.options }}
