@@ -40,10 +40,16 @@ def track_calls(
     Returns a function that returns one object for each call that has not ended. A task tracks one
     command at a time. So a worker can tell that its jobs wait for something that only it can do.
 
-    also: the names of further commands that count as that one.
-    attempt: holds a future that is done when the calling job should end. Until then, a job that has
-        applied a command of such a name to another part waits up to five minutes for the quota in
-        its further ones there, unless they have a timeout of their own.
+    also: the names of further commands that count as that one, such as 'put_many' for `put`.
+    attempt: a context variable that tells the jobs of a worker apart. Before each run of a job, set
+        it to a new future in that job's context. Complete or cancel the future when the run has
+        ended, or should end. Default: no call waits longer than usual.
+
+    `attempt` matters when the quota is used up. Suppose that a job puts three items into another
+    queue, and the quota refuses the second. If the job failed now, its next run would put the first
+    item again. So after its first success in another part, a job's further calls of these commands
+    to that part wait up to five minutes for the quota. The wait ends early when the future is done.
+    A call with a timeout of its own keeps that timeout.
     """
     target = target_of(command, 'track_calls(self.put)')
     if not isinstance(target.caller, MethodCaller):

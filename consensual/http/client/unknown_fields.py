@@ -22,6 +22,11 @@ from consensual.raft.errors import ConsensualError, NotInUse
 class UnknownFields:
     """What a client has learned from the refusals on its present connection.
 
+    Many requests can be on their way when the first refusal arrives. Example: requests 7 to 9 have
+    the new field `colour` at its default, and the node refuses 7. From request 10 on, the field is
+    left out. The node also refuses 8 and 9, so all three calls are sent again. But if it refused 10
+    for the same field, leaving it out has not helped, and the caller gets the error.
+
     methods: those of the client's proxies, by the name of their command or query.
     """
 
@@ -67,7 +72,7 @@ class UnknownFields:
                 return refusal
             fields = self._fields.setdefault(method, {})
             last_number = fields.setdefault(field, self._last_number)
-            method.leave_out(text, fields)
+            method.leave_out(text, fields)  # raises `NotInUse` unless they have their defaults
         except NotInUse as missing:
             return NotInUse(
                 f'{name.removesuffix(CONDITIONAL)!r} was not done, because the node does not have '
@@ -75,7 +80,9 @@ class UnknownFields:
             )
         except Exception:  # noqa: BLE001 - JSON that does not fit here either, or code of the user
             return refusal
-        return None if failure.number <= last_number else refusal
+        # A later request already lacked the field. Sent again, it would be refused for ever.
+        was_sent_with_field = failure.number <= last_number
+        return None if was_sent_with_field else refusal
 
     def _find_field(self, method: DecoratedMethod, text: str, failure: Failure) -> FieldKey | None:
         if failure.details is None:  # the node is of a release before 5

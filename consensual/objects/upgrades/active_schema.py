@@ -4,6 +4,19 @@ A schema describes the types of the commands and of the state; see `raft.schema.
 During an upgrade, a node's own schema can have more commands and fields than the active schema of
 its cluster. To downgrade (`narrow`) a value is to leave out what is not active yet. See "Upgrades"
 in docs/design.md.
+
+Example: this node's version adds the parameter `tip: int = 0` to `pay`, and the attribute `tips`.
+
+    value                              downgraded
+    the call pay(amount=5, tip=0)      pay(amount=5)
+    the call pay(amount=5, tip=1)      raises `NotInUse`, because the tip would be lost
+    the state {cash: 5, tips: 1}       {cash: 5}
+
+So calls are downgraded *strictly*: they must mean the same afterwards. Results and states are
+downgraded *leniently*: new fields are dropped whatever their values, as older nodes lack them, too.
+
+Two schemas are involved: `own` and `active`. A third, `later`, occurs only in `find_changes`: the
+one that is about to be activated. It has less than `own` if another member lacks a part of that.
 """
 
 from collections.abc import Callable, Iterator
@@ -49,8 +62,8 @@ class ActiveSchema:
             state = {'': len(self.own.types), **self.own.state}
             self.own = Schema(self.own.commands, state, (*self.own.types, Record(())))
         self.missing_commands = sorted(commands_of(active) - commands_of(own))
-        self._strict = Downgrader(self.own, self.active, is_strict=True)
-        self._lenient = Downgrader(self.own, self.active, is_strict=False)
+        self._strict = Downgrader(self.own, self.active, is_strict=True)  # for calls
+        self._lenient = Downgrader(self.own, self.active, is_strict=False)  # for all else
 
     @cached_property
     def unchanged_commands(self) -> frozenset[str]:

@@ -45,11 +45,20 @@ class Places:
 
 
 class Siblings:
-    """The attempts of one process that wait for the same `when`, and differ only in `unless`.
+    """Shares the places of a node among calls of one process that wait for the same `when`.
 
-    One has the place of the condition, and the others ask for extra places. Those that get none
-    queue here, where their `unless` is not watched. Each attempt that ends lets the next one try.
-    The queue always moves, because the place of the condition is passed on, too.
+    Example: a process calls `put` with the keys a, b and c on a full queue. All three wait for the
+    same `when`: the queue has space. But each could also go on by its own `unless`: a job with its
+    key exists. So the node has to watch for each call separately, which takes a place for each.
+
+        a   has a place of the kind 'condition', as any waiting call does
+        b   has an 'extra' place
+        c   has found no 'extra' place free, and queues here. Nothing watches its key meanwhile
+
+    When a or b has sent its command or given up, c asks for a place again. The next call that asks
+    after a has left gets a place of a's kind, so the calls go on even if no 'extra' place is free.
+
+    An `attempt` is any object that stands for one call.
     """
 
     def __init__(self) -> None:

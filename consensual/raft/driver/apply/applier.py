@@ -204,6 +204,10 @@ class Applier:
         """How many more commands than entries were applied. Only complete entries count."""
         return self._sessions.batched
 
+    def record_snapshot(self, count: int) -> None:
+        """Advance `covered_count` to a snapshot that was stored, unless a later one is known."""
+        self.covered_count = max(self.covered_count, count)
+
     @property
     def changed_past(self) -> ChangedPast | None:
         """How a replay has differed from the first time; see `failures`."""

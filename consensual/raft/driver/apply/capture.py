@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 
 from consensual._host.forked_job import IS_SUPPORTED, Capture, ForkedJob, Job, ProcessEnded
-from consensual._host.logs import describe_error
+from consensual._host.logs import MESSAGE_LIMIT, describe_error, shorten
 from consensual._host.scheduling import SLICE_TIME
 from consensual._host.threads import own_threads
 from consensual.raft.chunks import STEP
@@ -59,7 +59,8 @@ class StateCaptures:
     may_fork: whether the system and the application allow forked processes.
     was_slow: the latest capture took longer than `SLICE_TIME`.
     is_pausing: no command can be applied, because the state is being read in slices.
-    snapshot_failure: see `NodeStatus`. Set by the `Snapshotter`.
+    snapshot_failure: see `NodeStatus`. It is kept here because it outlasts a stop of the node,
+        and the `Snapshotter` does not.
     """
 
     def __init__(self, machine: GuardedMachine, on_resume: Callable[[], None]) -> None:
@@ -76,6 +77,15 @@ class StateCaptures:
         self._paused_at = 0.0  # when the current pause started, in the time of the event loop
         self._paused_before = 0.0  # seconds, without the current pause
         self._has_warned = False
+
+    def record_snapshot_failure(self, error: BaseException) -> None:
+        """Keep the reason why a snapshot has failed, for the status."""
+        text = shorten(describe_error(error, str), MESSAGE_LIMIT)
+        self.snapshot_failure = text or type(error).__name__
+
+    def forget_snapshot_failure(self) -> None:
+        """Forget that reason, because a snapshot has succeeded or the state was replaced."""
+        self.snapshot_failure = None
 
     def configure(self, logger: logging.Logger, *, may_fork: bool) -> None:
         """Set the options of the node; see `Node.from_url`."""

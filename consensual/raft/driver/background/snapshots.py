@@ -8,13 +8,14 @@ A backup is made in the same way, but returned to the caller, and the log is not
 
 from asyncio import Future, Lock, Task, sleep, wait
 from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from secrets import token_hex
 
 from msgspec.structs import replace
 
-from consensual._host.logs import MESSAGE_LIMIT, describe_error, shorten
+from consensual._host.logs import describe_error
 from consensual.raft.core import routing, snapshots
 from consensual.raft.core.configuration import Incarnation
 from consensual.raft.core.effects import Stored
@@ -28,9 +29,20 @@ from consensual.raft.errors import ConsensualError, NotMember, SnapshotFailed
 from consensual.raft.interfaces import has_succeeded
 from consensual.raft.spool import Spool
 
-Started = tuple[int, Incarnation, int, Future[Capture]] | None
-"""A snapshot's last index, the node's incarnation, `OutcomeChecksums.count`, and the future data.
-None if no snapshot is needed."""
+
+@dataclass(frozen=True, slots=True)
+class _StartedSnapshot:
+    """A snapshot whose state is being captured.
+
+    index: its last entry.
+    incarnation: the node's. A reset changes it, so the core can tell that the snapshot is outdated.
+    count: `OutcomeChecksums.count` at that entry.
+    """
+
+    index: int
+    incarnation: Incarnation
+    count: int
+    capturing: Future[Capture]
 
 
 class Snapshotter(Component):
@@ -176,7 +188,8 @@ class Snapshotter(Component):
         self._taking.add_done_callback(partial(self._end, starting, self._generation))
         return self._taking
 
-    def _start_capture(self) -> Started:
+    def _start_capture(self) -> _StartedSnapshot | None:
+        """Start to capture the state. Return None if no snapshot is needed."""
         self._applier.machine.check_snapshot_support()
         state = self._runtime.state
         index = self._applier.applied_index
@@ -184,14 +197,12 @@ class Snapshotter(Component):
             return None  # nothing new to compact, or the core has just been reset
         spool = self._runtime.streams.new_spool()
         capturing = self._applier.capture(join_lines, spool, has_sessions=True)
-        # A reset changes the incarnation, so the core can tell that the snapshot is out of date.
-        return index, state.incarnation, self._applier.checksums.count, capturing
+        return _StartedSnapshot(index, state.incarnation, self._applier.checksums.count, capturing)
 
-    async def _take(self, started_at: float, starting: Future[Started]) -> None:
+    async def _take(self, started_at: float, starting: Future[_StartedSnapshot | None]) -> None:
         if (started := await starting) is None:
             return
-        index, incarnation, count, capturing = started
-        data, checksum = await _result_of(capturing)
+        data, checksum = await _result_of(started.capturing)
         if len(data) > SNAPSHOT_LIMIT and self._applier.machine.protocol_version < 4:
             raise SnapshotFailed(
                 f'the snapshot is too large: earlier releases accept at most {SNAPSHOT_LIMIT} '
@@ -199,7 +210,8 @@ class Snapshotter(Component):
             )
         if self._checks:
             await wait(self._checks)
-        await self.store(SnapshotTaken(incarnation, index, data, checksum), count, started_at)
+        taken = SnapshotTaken(started.incarnation, started.index, data, checksum)
+        await self.store(taken, started.count, started_at)
 
     async def store(self, taken: SnapshotTaken, count: int, started_at: float) -> None:
         """Pass a snapshot to the core, unless that has a later one.
@@ -218,36 +230,36 @@ class Snapshotter(Component):
             seconds = runtime.loop.time() - started_at
             runtime.metrics_reporter.record_snapshot(len(taken.data), seconds)
             runtime.add_event(taken)
-            self._applier.captures.snapshot_failure = None
+            self._applier.captures.forget_snapshot_failure()
             await sleep(0)  # the core processes the event in the next iteration of the event loop
             if taken.is_agreed:  # an operator may kill the node once the status shows no replay
                 await runtime.until_durable()
             if runtime.state.snapshot_index == taken.index:
-                self._applier.covered_count = max(self._applier.covered_count, count)
+                self._applier.record_snapshot(count)
 
-    def _end(self, starting: Future[Started], generation: int, taking: 'Task[None]') -> None:
+    def _end(
+        self, starting: Future[_StartedSnapshot | None], generation: int, taking: 'Task[None]'
+    ) -> None:
         self._taking = None
         if taking.cancelled():
             # A task that is cancelled before its first step has awaited neither future. Cancel
             # them, or asyncio logs their errors as never retrieved.
             starting.cancel()
             if has_succeeded(starting) and (started := starting.result()) is not None:
-                *_, capturing = started
-                capturing.cancel()
+                started.capturing.cancel()
         elif (error := taking.exception()) is not None:
             self._runtime.logger.error('snapshot failed, so the log was not compacted: %s', error)
             if generation == self._generation and self._applier.machine.can_snapshot:
                 # Keep the log, and retry after another `snapshot_every` entries.
                 settings = self._runtime.settings
                 self._retry_at_count = self._applier.applied_count + settings.snapshot_every
-                text = shorten(describe_error(error, str), MESSAGE_LIMIT)
-                self._applier.captures.snapshot_failure = text or type(error).__name__
+                self._applier.captures.record_snapshot_failure(error)
 
     def was_reset(self) -> None:
         """Forget a failed snapshot, because the state that caused it is gone."""
         self._generation += 1
         self._retry_at_count = 0
-        self._applier.captures.snapshot_failure = None
+        self._applier.captures.forget_snapshot_failure()
 
     def was_restored(self, _index: int, _sessions: Mapping[int, object]) -> None:
         """Forget a failed snapshot, because another one has replaced the state and the log."""
