@@ -48,6 +48,18 @@ def check_commands(
     variables and caches outside of the state. Data that commands keep in a `cached_property` is
     found even if no call reads it.
 
+    The second process also has another `PYTHONHASHSEED`, time zone, user, home directory and
+    current directory, and skips `assert`, as with `python -O`. Its `time.sleep` returns at once.
+    More than 0.1 s of sleep in a call is an error, because a node would do nothing else meanwhile.
+
+    The class must be in a file, not in a notebook, because the other processes import it. They run
+    a script only up to the check. A class in a function must not need that function's arguments.
+    What the test has replaced, for example with `monkeypatch`, is not replaced there. The calls
+    also run in the process of the test, for debuggers and coverage.
+
+    Queries may use the clock and the files of their node. Other versions of Python, and the
+    responses of other services, are not checked.
+
     make_object: returns the object that is passed to `Cluster`, such as its class.
     calls: the calls of commands and queries, in order. Each is the name of a method with its
         arguments, as in `('add', 40)`, or a function that gets the object and calls a method. A

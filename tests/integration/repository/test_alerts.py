@@ -63,7 +63,7 @@ def test_alerts_fire_for_the_histories_that_they_are_meant_for() -> None:
 
 @pytest.mark.more
 def test_each_kind_of_problem_causes_an_alert(tmp_path: Path) -> None:
-    page = (ROOT / 'docs/operations/monitoring.md').read_text('utf-8')
+    page = (ROOT / 'docs/operations/troubleshooting.md').read_text('utf-8')
     cells = re.findall(r'^\| ([^|]+)', page.partition('| kind |')[2], re.MULTILINE)
     kinds = [*re.findall(r'`(\w+)`', ''.join(cells)), 'of_an_application']
     histories = {it: [series('consensual_problems', 'a', '1x20', f'kind="{it}"')] for it in kinds}

@@ -19,7 +19,15 @@ import trustme
 from psycopg.conninfo import conninfo_to_dict
 
 from consensual.testing.free_ports import free_url
-from tests.support.pages import ROOT, environment, fragment, fragments, script_folder
+from tests.support.pages import (
+    ROOT,
+    commands,
+    environment,
+    fragment,
+    fragments,
+    pattern_of_line,
+    script_folder,
+)
 
 pytestmark = pytest.mark.more
 
@@ -27,6 +35,8 @@ TIMEOUT = 300
 """Seconds that a script may take on a busy machine."""
 
 DEPLOY, ETCD, PATRONI = 'operations/deploy', 'operations/etcd', 'operations/patroni'
+BACKUP, MEMBERSHIP, RECOVERY = 'operations/backup', 'operations/membership', 'operations/recovery'
+TROUBLESHOOTING = 'operations/troubleshooting'
 TLS_OPTIONS = '--tls-ca ca.pem --tls-cert cert.pem --tls-key key.pem'
 
 
@@ -84,9 +94,158 @@ def deploy(folder: Path) -> tuple[str, dict[str, object]]:
     return replace('\n'.join([*lines, wait, 'export CONSENSUAL_TOKEN=sesame']), names), names
 
 
+def serve(*numbers: int) -> str:
+    """Return the commands that start some of the first three nodes, without tokens.
+
+    The id of each process is in a variable such as `node1`.
+    """
+    peers = ' '.join(f'http://node-{n}.internal:8000' for n in (1, 2, 3))
+    return '\n'.join(
+        f'consensual serve --url http://node-{n}.internal:8000 --data-dir n{n} --peers {peers} '
+        f'>&2 & node{n}=$!'
+        for n in numbers
+    )
+
+
+def in_background(commands: str) -> str:
+    return re.sub(r'(?<!\\)\n', ' >&2 &\n', commands)
+
+
+def run_on_hosts(folder: Path, *lines: str) -> str:
+    """Run commands that name the hosts of the manual; return their stdout, with those names."""
+    hosts = {f'node-{n}.internal:8000': free_url().authority for n in range(1, 6)}
+    script = '\n'.join([fragment(MEMBERSHIP, 'export'), *lines])
+    output = run_script(folder, replace(script, hosts))
+    return replace(output, {address: host for host, address in hosts.items()})
+
+
+def find_missing_lines(shown: str, output: str) -> list[str]:
+    """Return the lines of a page's output that were not printed, whatever their ids and numbers."""
+
+    def blur(text: str) -> str:
+        return re.sub(r'\b[0-9a-f]{16}\b|\d+', '0', text)
+
+    lines = [line for line in shown.splitlines() if not line.startswith('$ ')]
+    return [
+        line
+        for line in lines
+        if not re.search(f'^{pattern_of_line(blur(line))}', blur(output), re.MULTILINE)
+    ]
+
+
 def test_script_with_a_failing_command_fails(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match='--no-such-option'):
         run_script(tmp_path, 'consensual status --no-such-option', 'true')
+
+
+def test_status_prints_what_the_manual_shows(tmp_path: Path) -> None:
+    shown = [block for block in fragments(TROUBLESHOOTING) if block.startswith('$ ')]
+    assert len(shown) == 3
+
+    def wait_for(text: str) -> str:
+        return (
+            f'until consensual status > seen; grep -q "{text}" seen; do sleep 0.2; done; cat seen'
+        )
+
+    output = run_on_hosts(
+        tmp_path,
+        serve(1, 2),
+        wait_for('waits: [^;]*refused[^;]*$'),
+        serve(3),
+        'consensual status --wait 3',
+        'consensual transfer http://node-1.internal:8000',
+        'kill -9 $node3',
+        wait_for('The next failure'),
+        'kill -9 $node2',
+        wait_for('pre_candidate'),
+    )
+    assert find_missing_lines(''.join([*shown, fragment(DEPLOY, 'cluster ')]), output) == []
+
+
+def test_voter_and_replica_are_added_and_removed(tmp_path: Path) -> None:
+    output = run_on_hosts(
+        tmp_path,
+        serve(1, 2, 3),
+        'consensual status --wait 3',
+        'consensual kv put answer 42',
+        in_background(fragment(MEMBERSHIP, 'consensual serve --url http')),
+        fragment(MEMBERSHIP, 'consensual status'),
+        fragment(MEMBERSHIP, 'consensual detach http'),
+        'consensual status --wait 3',
+        fragment(MEMBERSHIP, 'consensual detach --reset').replace('--reset', '--reset --yes'),
+        'consensual status --wait 4',
+        in_background(fragment(MEMBERSHIP, 'consensual serve --replica')),
+        'until consensual probe --ready --node http://node-5.internal:8000; do sleep 0.2; done',
+        fragment(MEMBERSHIP, 'consensual promote'),
+        'consensual status --wait 4',
+        'consensual kv get answer --node http://node-5.internal:8000',
+    )
+    assert output.endswith('\n42\n')
+
+
+def test_dead_node_is_replaced_at_its_url_and_at_another(tmp_path: Path) -> None:
+    probe, detach = fragment(MEMBERSHIP, 'consensual probe').splitlines()
+    output = run_on_hosts(
+        tmp_path,
+        serve(1, 2, 3),
+        'consensual status --wait 3',
+        'consensual kv put answer 42',
+        'kill -9 $node3; mv n3 lost',
+        serve(3),
+        'consensual status --wait 3',
+        'kill -9 $node3',
+        in_background(fragment(MEMBERSHIP, 'consensual serve --url http')),
+        f'until {probe}; do sleep 0.2; done',
+        detach,
+        'consensual status --wait 3',
+        'consensual kv get answer --node http://node-4.internal:8000',
+    )
+    assert output.endswith('\n42\n')
+
+
+def test_backup_is_read_and_restored_and_keys_are_copied(tmp_path: Path) -> None:
+    shown = fragment(BACKUP, '$ consensual backup')
+    output = run_on_hosts(
+        tmp_path,
+        'consensual serve --url http://node-1.internal:8000 --data-dir n1 --solo >&2 &',
+        'consensual status --wait 1',
+        'consensual kv put question 6',
+        *(command for command, _ in commands(shown)),
+        fragment(BACKUP, 'consensual state'),
+        in_background(fragment(BACKUP, 'consensual serve')),
+        'consensual status --wait 2 --node http://node-4.internal:8000',
+        'consensual kv get question --node http://node-5.internal:8000',
+        'consensual kv put answer 42',
+        fragment(BACKUP, 'consensual kv export'),
+        'consensual kv get answer --node http://node-5.internal:8000',
+    )
+    assert find_missing_lines(shown, output) == []
+    assert '\n6\n' in output
+    assert output.endswith('\n42\n')
+
+
+def test_data_survive_a_damaged_file_a_lost_quorum_and_a_lost_address(tmp_path: Path) -> None:
+    read = 'test "$(consensual kv get answer --node http://node-{}.internal:8000)" = 42'
+    run_on_hosts(
+        tmp_path,
+        serve(1, 2, 3),
+        'consensual status --wait 3',
+        'consensual transfer http://node-1.internal:8000',
+        'consensual kv put answer 42',
+        'kill -9 $node2; wait $node2 || mv n2/node.db-wal lost',
+        fragment(RECOVERY, 'consensual storage discard').replace('/var/lib/consensual', 'n2'),
+        serve(2),
+        'consensual status --wait 3',
+        read.format(2),
+        'kill -9 $node2 $node3; wait $node2 || mv n2 kept',
+        fragment(RECOVERY, 'consensual solo --node http').replace('solo', 'solo --yes'),
+        read.format(1),
+        fragment(RECOVERY, 'consensual storage readdress'),
+        'consensual serve --url http://node-4.internal:8000 --data-dir kept >&2 &',
+        'until consensual probe --node http://node-4.internal:8000; do sleep 0.2; done',
+        'consensual solo --yes --node http://node-4.internal:8000',
+        read.format(4),
+    )
 
 
 def test_member_of_three_hosts_gets_its_state_anew(tmp_path: Path) -> None:
@@ -94,9 +253,9 @@ def test_member_of_three_hosts_gets_its_state_anew(tmp_path: Path) -> None:
     urls = {'SOUND': 'http://node-1.internal:8000', 'WRONG': 'http://node-3.internal:8000'}
     steps = (
         'consensual kv put answer 42 --node SOUND',
-        fragment('operations/recovery', 'consensual detach').replace('detach', 'detach --yes'),
+        fragment(TROUBLESHOOTING, 'consensual detach').replace('detach', 'detach --yes'),
         'consensual status --wait 3 --node SOUND',
-        fragment('operations/consistency', 'consensual verify'),
+        fragment('concepts/replay', 'consensual verify'),
         'consensual kv get answer --node WRONG',
     )
     assert run_script(tmp_path, start, replace('\n'.join(steps), urls | names)).endswith('\n42\n')
@@ -111,7 +270,7 @@ def test_one_of_two_nodes_continues_and_adds_the_other(tmp_path: Path) -> None:
         'kill -9 $!; mv b damaged',
         'consensual serve --url DAMAGED --data-dir b &',
         'until consensual probe --node DAMAGED; do sleep 0.2; done',
-        fragment('operations/recovery', 'consensual solo'),
+        fragment(RECOVERY, 'consensual solo --node SOUND'),
         'consensual kv get answer --node DAMAGED',
     )
     confirmed = {'solo': 'solo --yes', '--reset': '--reset --yes'}
@@ -149,7 +308,7 @@ def test_node_finds_its_peers_by_a_lookup(tmp_path: Path) -> None:
     """One address can have only one such node. The answer needs no DNS server."""
     url = free_url()
     names = {'$(hostname -i):8000': url.authority, 'NAME': url.host, '/data': 'data'}
-    start = replace(fragment('operations/membership', 'consensual serve').strip(), names)
+    start = replace(fragment(MEMBERSHIP, 'consensual serve --url "').strip(), names)
     wait = f'consensual status --wait 1 --node {url}'
     output = run_script(tmp_path, start.replace('--expect 3', '--expect 1') + ' &', wait)
     assert f'led by {url.authority}' in output

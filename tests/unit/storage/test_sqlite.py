@@ -445,8 +445,8 @@ async def test_write_ahead_log_stays_bounded_if_the_node_is_killed_often(tmp_pat
 
 
 async def test_sql_queries_in_the_documentation_return_rows(tmp_path: Path) -> None:
-    """The queries are those of docs/reference/sqlite.md."""
-    text = (ROOT / 'docs' / 'reference' / 'sqlite.md').read_text(encoding='utf-8')
+    """The queries are those of docs/internals/file-format.md."""
+    text = (ROOT / 'docs' / 'internals' / 'file-format.md').read_text(encoding='utf-8')
     queries = re.findall(r'```sql\n(.*?)```', text, re.DOTALL)
     path = await make(tmp_path / 'node.db')
     with closing(sqlite3.connect(path)) as connection:
