@@ -238,6 +238,7 @@ def test_data_survive_a_damaged_file_a_lost_quorum_and_a_lost_address(tmp_path: 
         'consensual status --wait 3',
         read.format(2),
         'kill -9 $node2 $node3; wait $node2 || mv n2 kept',
+        'test "$(consensual kv get answer --local)" = 42',
         fragment(RECOVERY, 'consensual solo --node http').replace('solo', 'solo --yes'),
         read.format(1),
         fragment(RECOVERY, 'consensual storage readdress'),
