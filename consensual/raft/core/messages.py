@@ -176,11 +176,15 @@ class Propose(Struct, frozen=True):
 
 
 class ReadIndex(Struct, frozen=True):
-    """A member requests the index that it must apply before a linearizable read (thesis §6.4)."""
+    """A member requests the index that it must apply before a linearizable read (thesis §6.4).
+
+    sender_term: the sender's term at a time after its reads began; 0 from earlier releases.
+    """
 
     kind: ClassVar[MessageKind] = MessageKind.READ_INDEX
     route: Route
     version: int = PROTOCOL_VERSION
+    sender_term: Natural = 0
 
 
 class ChangeMembership(Struct, frozen=True):
@@ -268,11 +272,15 @@ class Discover(Struct, frozen=True):
 
 
 class GetReport(Struct, frozen=True):
-    """A member requests the report of another one, to show it to an operator."""
+    """A member requests the report of another one, to show it to an operator.
+
+    awaits_activation: calls on the sender wait until its version is active.
+    """
 
     kind: ClassVar[MessageKind] = MessageKind.GET_REPORT
     route: Route
     version: int = PROTOCOL_VERSION
+    awaits_activation: bool = False
 
 
 Request = (

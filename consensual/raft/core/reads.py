@@ -11,6 +11,10 @@ sent after that. Example::
     a request arrives           the leader's latest message has number 7, its commit index is 20
     messages 8 and 9 are sent   to b and to c
     b replies to message 8      b and the leader are a quorum of three: reply with read index 20
+
+Such a reply only shows that the peer had not entered a later term when the reads began. The request
+shows the same of its sender, because it names the sender's term. So if the sender and the leader
+are a quorum, as two of three voters are, the leader replies without a round of messages.
 """
 
 from consensual.raft.core import terms
@@ -18,7 +22,7 @@ from consensual.raft.core.commitment import has_committed_in_own_term
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.messages import ReadIndex, ReadIndexReply, Reason, Refused
-from consensual.raft.core.quorum import quorum_value
+from consensual.raft.core.quorum import has_quorum, quorum_value
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.routing import is_member
 from consensual.raft.core.state import State
@@ -31,21 +35,14 @@ def handle_read_index(state: State, call: RequestId, request: ReadIndex) -> None
     if not is_member(state, request.route):
         return state.durability.reply_now(call, Refused(Reason.REMOVED))
     state.role.new_reads.append((call, request))
-    if reader := state.role.peers.get(request.route.sender_incarnation):
-        # The reader cannot apply the entries up to the read index before it knows that they are
-        # committed. Usually it learns that from the message that confirms this read. But if the
-        # reader lacks entries, that message has a lower commit index. Then the leader sends it
-        # another message, without waiting for the next heartbeat.
-        reader.awaited_commit = max(reader.awaited_commit, state.commit_index)
-        reader.needs_message |= reader.is_replica  # `request_confirmation` skips replicas
     return None
 
 
 def assign_read_indexes(state: State, leader: Leader) -> None:
     """Make the commit index the read index of all new reads.
 
-    From now on they wait for replies to the next message, or to later ones. So one round of replies
-    confirms all of them.
+    Unless their senders have confirmed them, they now wait for replies to the next message, or to
+    later ones. So one round of replies confirms all of them.
 
     Do nothing until the leader has committed an entry of its own term. Before that, its commit
     index may be too low: it may not know which entries an earlier leader has committed (thesis
@@ -55,8 +52,24 @@ def assign_read_indexes(state: State, leader: Leader) -> None:
         return
     number = leader.last_message_number + 1
     for call, request in leader.new_reads:
-        leader.unconfirmed_reads.append((number, state.commit_index, call, request))
+        reader = leader.peers.get(request.route.sender_incarnation)  # None for the leader's own
+        if reader is not None:
+            # The reader cannot apply the entries up to the read index before it knows that they are
+            # committed. It must not have to wait for the next heartbeat to learn that.
+            reader.awaited_commit = max(reader.awaited_commit, state.commit_index)
+            reader.needs_message |= reader.is_replica  # `request_confirmation` skips replicas
+        if reader is not None and _is_confirmed_by(state, reader.member, request):
+            _reply(state, call, request, state.commit_index)
+        else:
+            leader.unconfirmed_reads.append((number, state.commit_index, call, request))
     leader.new_reads.clear()
+
+
+def _is_confirmed_by(state: State, sender: Member, request: ReadIndex) -> bool:
+    """Return whether the sender was in this leader's term, and the two are a quorum."""
+    if request.sender_term != state.current_term:
+        return False
+    return has_quorum(state.voter_groups, {state.me, sender})
 
 
 def request_confirmation(leader: Leader) -> None:
@@ -89,4 +102,8 @@ def reply_to_confirmed(state: State, leader: Leader) -> None:
     confirmed = quorum_value(state.voter_groups, acked_number_of)
     while leader.unconfirmed_reads and leader.unconfirmed_reads[0][0] <= confirmed:
         _, index, call, request = leader.unconfirmed_reads.popleft()
-        state.durability.reply_now(call, ReadIndexReply(request.route.reply_route(), index))
+        _reply(state, call, request, index)
+
+
+def _reply(state: State, call: RequestId, request: ReadIndex, index: int) -> None:
+    state.durability.reply_now(call, ReadIndexReply(request.route.reply_route(), index))

@@ -14,7 +14,7 @@ from itertools import pairwise
 from math import inf
 
 from consensual.raft.records import Configuration, Reconfiguration
-from consensual.raft.sansio import ReadIndexReply
+from consensual.raft.sansio import ReadIndex, ReadIndexReply
 from consensual.testing.invariants.records import Turn
 from consensual.testing.simulation.disk import Disk
 
@@ -169,16 +169,22 @@ def replicas_do_not_campaign(turn: Turn) -> str | None:
 
 
 def read_is_confirmed_by_voters(turn: Turn) -> str | None:
-    """A read gets its index only after a majority of the voters has replied (thesis §6.4)."""
+    """A read gets its index only after a majority of the voters has confirmed it (thesis §6.4).
+
+    A voter does so by a reply, or by sending the request itself in the leader's term.
+    """
     state = turn.state
     for call, reply in turn.effects.replies:
         if type(reply) is not ReadIndexReply or call not in turn.arrivals:
             continue
+        request = turn.requests.get(call)
+        is_current = type(request) is ReadIndex and request.sender_term == state.current_term
         for group in state.configuration.voter_groups:
             confirming = [
                 voter.id
                 for voter in group
                 if voter == state.me
+                or (is_current and voter.incarnation == reply.route.receiver_incarnation)
                 or turn.last_replies.get(voter.incarnation, -inf) >= turn.arrivals[call]
             ]
             if 2 * len(confirming) <= len(group):

@@ -108,7 +108,8 @@ class ReadRequests(LeaderRequests[_Read]):
                 if self._requested_reads is batch:
                     self._handle_reply(reply)
 
-            self._request(leader, ReadIndex, handle_reply)
+            term = self._runtime.state.current_term
+            self._request(leader, lambda route: ReadIndex(route, sender_term=term), handle_reply)
 
     def _handle_reply(self, reply: Reply | None) -> None:
         if not isinstance(reply, ReadIndexReply):

@@ -70,6 +70,20 @@ async def test_query_is_linearizable_by_default(name: str) -> None:
         assert await cluster[name].query('count', 7, consistency='linearizable') == 2
 
 
+@needs_virtual_time
+async def test_query_on_a_follower_of_three_voters_takes_one_round_trip() -> None:
+    async with Cluster('abc') as cluster:
+        await cluster.leader.execute('add', 7)
+        follower = cluster.followers[0]
+        await follower.ensure_linearizable()
+        round_trip = HEARTBEAT / 10
+        cluster.network.add(delay_reply(round_trip))
+        loop = asyncio.get_running_loop()
+        started_at = loop.time()
+        assert await follower.query('entries') == [7]
+        assert loop.time() - started_at == pytest.approx(round_trip)
+
+
 async def test_linearizable_query_waits_for_the_running_processor() -> None:
     """While `move` runs, the state is half changed, and the sum is wrong."""
     accounts = Accounts()

@@ -4,7 +4,10 @@
 That of `settled_leader()` is committed.
 """
 
-from consensual.raft.core.events import RequestFailed, RequestReceived
+import pytest
+from msgspec.structs import replace
+
+from consensual.raft.core.events import ReplyReceived, RequestFailed, RequestReceived
 from consensual.raft.core.messages import AppendEntries, ReadIndex, ReadIndexReply, Reason, Refused
 from tests.support.core import Core, follower_core, leader_core, settled_leader
 from tests.support.core_values import (
@@ -12,6 +15,8 @@ from tests.support.core_values import (
     HEARTBEAT,
     acknowledge,
     append_entries,
+    configuration,
+    member,
     reject,
     request_vote,
     route,
@@ -186,3 +191,81 @@ def test_read_appends_no_entry():
     core.read()
     core.acknowledge_all('b', 'c')
     assert core.entries == before
+
+
+# A departure from the thesis: the request itself is its sender's confirmation (design §4).
+
+
+def read_of(sender: str, core: Core, term: int) -> int:
+    """Deliver the request of a member that was in that term; return the number of the call."""
+    return core.call(ReadIndex(route(sender, 'a'), sender_term=term))
+
+
+def test_follower_among_three_voters_confirms_its_own_read():
+    core = settled_leader()
+    core.time_out()
+    core.acknowledge_all('b', 'c')  # so they know the commit index
+    call = read_of('c', core, term=2)
+    assert core.answers == {call: ReadIndexReply(route('a', 'c'), index=2)}
+    assert core.drain() == []
+
+
+@pytest.mark.parametrize('term', [0, 1, 3])
+def test_request_of_another_term_confirms_nothing(term):
+    """Earlier releases name no term, which is read as 0."""
+    core = settled_leader()
+    call = read_of('c', core, term)
+    assert core.answers == {}
+    core.acknowledge_all('b')
+    assert core.answers == {call: ReadIndexReply(route('a', 'c'), index=2)}
+
+
+def test_follower_and_leader_are_no_quorum_of_five():
+    core = settled_leader('abcde')
+    call = read_of('c', core, term=2)
+    assert core.answers == {}
+    core.acknowledge_all('b', 'c')
+    assert core.answers == {call: ReadIndexReply(route('a', 'c'), index=2)}
+
+
+def test_request_of_a_replica_confirms_nothing():
+    members = replace(configuration('abd'), replicas=(member('c'),))
+    core = follower_core(configurations={1: members}).win('b')
+    core.acknowledge_all('b', 'c', 'd')
+    call = read_of('c', core, term=2)
+    core.acknowledge_all('c')
+    assert core.answers == {}
+    core.acknowledge_all('d')
+    assert core.answers == {call: ReadIndexReply(route('a', 'c'), index=2)}
+
+
+def test_follower_and_leader_must_be_a_quorum_of_both_groups():
+    core = settled_leader()
+    core.begin_to_detach('c')
+    assert core.state.configuration == configuration('ab', outgoing='abc')
+    call_of_b = read_of('b', core, term=2)
+    read_of('c', core, term=2)
+    assert [*core.answers] == [call_of_b]
+
+
+def test_confirmed_read_still_waits_for_a_commit_in_the_leaders_own_term():
+    core = leader_core([1, 1, 1])
+    call = read_of('c', core, term=2)
+    assert core.answers == {}
+    core.acknowledge_all('b')
+    assert core.answers == {call: ReadIndexReply(route('a', 'c'), index=4)}
+
+
+def test_reader_is_sent_a_commit_that_came_after_its_request():
+    """Otherwise it could apply the entry with its read index only after the next heartbeat."""
+    core = settled_leader()
+    core.time_out()
+    core.acknowledge_all('b', 'c')
+    core.propose('x')
+    entries = core.sent(AppendEntries, 'c')
+    core.step(
+        RequestReceived(1000, ReadIndex(route('c', 'a'), sender_term=2)),
+        ReplyReceived(entries, acknowledge(entries)),
+    )
+    assert core.answers == {1000: ReadIndexReply(route('a', 'c'), index=3)}
+    assert core.sent(AppendEntries, 'c').leader_commit == 3
