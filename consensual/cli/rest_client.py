@@ -84,7 +84,8 @@ class RestClient:
     """Sends REST requests: `ask` to the first reachable node, `ask_one` to a given node.
 
     urls: URLs of the nodes, in the order in which `ask` tries them.
-    token: sent with each request; None to send none.
+    token: sent with each request; None to send none. If all `urls` are `https`, it is not sent to
+        an `http` URL, such as one that the cluster has stored for a member.
     context: TLS settings for `https` URLs; None for the defaults.
 
     Use it as an async context manager.
@@ -122,9 +123,7 @@ class RestClient:
             except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
                 raise aiohttp.ClientError(reason(error)) from error
 
-        headers = {} if self.token is None else {'Authorization': f'Bearer {self.token}'}
         self._session = aiohttp.ClientSession(
-            headers=headers,
             timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT),
             middlewares=[send_once],
             connector=aiohttp.TCPConnector(resolver=Resolver()),
@@ -186,6 +185,12 @@ class RestClient:
         """Send a request to one node; return the result. Raises `RequestError`. See `ask`."""
 
         async def read(response: Any) -> Any:
+            if response.status == 401 and self._withholds_token(url):
+                text = (
+                    f'{url} requires a token, but has no TLS: to send the token in clear text, '
+                    'also pass that URL with --node'
+                )
+                raise RequestError(text, FORBIDDEN)
             if receive is not None and response.status == 200:
                 return await receive(response)
             return _result(url, method, response.status, await response.read())
@@ -193,6 +198,11 @@ class RestClient:
         if url.scheme == 'https' and url not in self._accepting:
             await self._check_acceptance(url, timeout)
         return await self._send(url, method, path, body, timeout=timeout, read=read, query=query)
+
+    def _withholds_token(self, url: URL) -> bool:
+        """Return whether the token would travel in clear text, although the user has chosen TLS."""
+        has_chosen_tls = all(it.scheme == 'https' for it in self.urls)
+        return self.token is not None and url.scheme != 'https' and has_chosen_tls
 
     async def _check_acceptance(self, url: URL, timeout: float) -> None:
         """Raise `RequestError` if a node rejects the certificate of this client, or needs one.
@@ -229,6 +239,9 @@ class RestClient:
         target = URL(f'{url.origin()}{path}', encoded=True).with_query(
             {**query, 'timeout': f'{timeout:g}'}
         )
+        headers = {}
+        if self.token is not None and not self._withholds_token(url):
+            headers['Authorization'] = f'Bearer {self.token}'
         try:
             async with (
                 asyncio.timeout(timeout + GRACE),
@@ -236,6 +249,7 @@ class RestClient:
                     method,
                     target,
                     data=data,
+                    headers=headers,
                     ssl=self.context if self.context is not None else True,
                     allow_redirects=False,
                 ) as response,

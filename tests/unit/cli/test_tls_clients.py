@@ -13,6 +13,7 @@ from yarl import URL
 
 from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
+from consensual.raft import Node
 from consensual.tls import TLS
 from tests.support.cluster import Cluster
 from tests.unit.cli.served_cluster import Output, consensual
@@ -31,11 +32,19 @@ def write_certificates(folder: Path) -> None:
 
 
 @asynccontextmanager
-async def served_with(context: ssl.SSLContext) -> AsyncIterator[URL]:
-    """Serve the REST API of a cluster of one node; yield its URL."""
+async def served_with(context: ssl.SSLContext, other: URL | None = None) -> AsyncIterator[URL]:
+    """Serve the REST API of a cluster's first node; yield its URL.
+
+    other: the URL of a second member, which only the first one reaches, in memory.
+    """
     async with Cluster('') as cluster:
         node = cluster.make('a', state_machine=KeyValueStore())
         assert await node.solo() is None
+        if other is not None:
+            sender = cluster.network.sender(other.authority)
+            second = Node.from_url(other, sender=sender, state_machine=KeyValueStore())
+            cluster.nodes[other.authority] = cluster.network.nodes[other.authority] = second
+            await node.operations.attach_nodes([other])
         app = web.Application()
         Rest(node, Open()).install(app)
         server = TestServer(app, scheme='https')
@@ -90,3 +99,33 @@ async def test_disconnected_client_is_not_refused(capsys: Output) -> None:
     async with served_with(context) as url:
         assert await consensual('status', '--node', url.with_scheme('http')) == UNAVAILABLE
         assert 'begin with https://?' in capsys.readouterr().err
+
+
+@asynccontextmanager
+async def member_without_tls(tokens: list[str | None]) -> AsyncIterator[URL]:
+    """Serve a member that rejects all requests, and notes their tokens; yield its URL."""
+
+    async def reject(request: web.Request) -> web.Response:
+        tokens.append(request.headers.get('Authorization'))
+        return web.json_response({'error': 'no', 'result': None}, status=401)
+
+    app = web.Application()
+    app.router.add_route('*', '/{path:.*}', reject)
+    async with TestServer(app) as server:
+        yield server.make_url('/')
+
+
+@pytest.mark.parametrize('is_named', [False, True])
+async def test_member_without_tls_gets_the_token_only_if_the_user_has_named_an_http_node(
+    is_named: bool, tmp_path: Path, capsys: Output
+) -> None:
+    write_certificates(tmp_path)
+    pem, ca, token = tmp_path / 'our.pem', tmp_path / 'ca.pem', tmp_path / 'token'
+    token.write_text('a-token-that-is-long-enough')
+    tokens: list[str | None] = []
+    context = TLS(pem, pem, ca, mutual=False).server_context()
+    async with member_without_tls(tokens) as stored, served_with(context, stored) as url:
+        nodes = ('--node', url, '--node', stored) if is_named else ('--node', url)
+        await consensual('status', *nodes, '--tls-ca', ca, '--token-file', token)
+    assert {*tokens} == {'Bearer a-token-that-is-long-enough' if is_named else None}
+    assert ('also pass that URL with --node' in capsys.readouterr().out) is not is_named
