@@ -17,6 +17,7 @@ from yarl import URL
 from consensual._net.limits import MAX_LAG
 from consensual.cli.config import node_url
 from consensual.cli.rest_client import MISUSED, RequestError, RestClient
+from consensual.raft.validation import id_of
 
 TIMEOUT = 3.0
 """Seconds to wait for the status of a member; after that, the member is reported with an error."""
@@ -224,5 +225,5 @@ def describe_obstacles(status: Status) -> str:
 
 
 def is_same(one: str | None, other: str | None) -> bool:
-    """Return whether two URLs name the same node, with or without a slash at the end."""
-    return one is not None and other is not None and URL(one) == URL(other)
+    """Return whether two URLs name the same node, with any scheme and path."""
+    return one is not None and other is not None and id_of(URL(one)) == id_of(URL(other))

@@ -27,6 +27,7 @@ from consensual.etcd.errors import (
 from consensual.etcd.responses import alarms_of
 from consensual.etcd.streams import OpenRequests, Send
 from consensual.raft.errors import ConsensualError
+from consensual.raft.validation import is_among
 
 LEADERLESS_TIMEOUT = 3.0
 """Seconds without a leader after which the calls of clients that require one are ended or rejected.
@@ -185,7 +186,7 @@ class Health:
 
     async def _check_voter(self) -> None:
         status = self._node.status
-        if status.url in status.learners:
+        if is_among(status.url, status.learners):
             raise EtcdError(UNAVAILABLE, 'not supported for learner')
 
     # gRPC

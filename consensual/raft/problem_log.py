@@ -10,7 +10,7 @@ INTERVAL = 2.0
 """Seconds between two checks. Disks, memory and certificates have no events."""
 
 LOGGED_ELSEWHERE = frozenset(
-    {'failed', 'waiting', 'detached', 'leader', 'cluster', 'snapshot', 'state', 'storage'}
+    {'failed', 'waiting', 'detached', 'leader', 'cluster', 'snapshot', 'state', 'storage', 'url'}
 )
 """The kinds of problems that the node logs at the moment when they arise."""
 

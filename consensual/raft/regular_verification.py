@@ -10,6 +10,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from consensual.raft.errors import ConsensualError, SnapshotUnsupported
+from consensual.raft.validation import is_among
 
 if TYPE_CHECKING:
     from consensual.raft.node import Node
@@ -38,7 +39,8 @@ async def verify_regularly(node: 'Node', interval: float | None) -> None:
         await sleep(pause)
         status = node.status
         # Each comparison involves all members, and many replicas may start at once.
-        if len(status.voters) + len(status.learners) > 1 and status.url not in status.replicas:
+        is_replica = is_among(status.url, status.replicas)
+        if len(status.voters) + len(status.learners) > 1 and not is_replica:
             with suppress(ConsensualError):  # the next attempt follows soon
                 await node.operations.verify(only_small=True)
     only_small = interval is None and not node.operations.may_fork

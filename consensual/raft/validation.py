@@ -209,6 +209,11 @@ def id_of(url: URL) -> str:
     return url.host_port_subcomponent or ''
 
 
+def is_among(url: URL, urls: Collection[URL]) -> bool:
+    """Return whether one of the URLs names the same node, with any scheme and path."""
+    return id_of(url) in map(id_of, urls)
+
+
 def hide_credentials(text: str) -> str:
     """Replace each URL up to its `@` by `…`: `http://user:password@host` becomes `…@host`."""
     return re.sub(r"""(['"]?)\S*@""", r'\1…@', text)

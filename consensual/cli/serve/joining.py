@@ -13,15 +13,13 @@ from contextlib import suppress
 from pathlib import Path
 from ssl import SSLContext
 
-from yarl import URL
-
 from consensual._host.threads import own_threads
 from consensual._net.limits import ATTACH_LIMIT, list_tokens
 from consensual.cli.config import Config, ConfigError, Secrets, why_unreachable
 from consensual.cli.rest_client import UNAVAILABLE, RequestError, RestClient
-from consensual.raft import Node, NodeStatus, Stored
+from consensual.raft import Node, Stored
 from consensual.raft.errors import ConsensualError, StorageError
-from consensual.raft.validation import address_of, id_of, peers_of
+from consensual.raft.validation import address_of, id_of, is_among, peers_of
 
 FIRST_REMINDER, REMINDER = 3.0, 60.0
 """Seconds until the first reminder of a node that cannot serve, and between reminders."""
@@ -35,15 +33,7 @@ async def remind_while_unavailable(node: Node) -> None:
     is_first = True
     while True:
         status = node.status
-        if (known := _url_with_other_scheme(status)) is not None:
-            logger.error(
-                '%s cannot take part in its cluster, which knows it as %s: start it again with '
-                'that URL. To change between http and https, restore a backup as a new cluster '
-                '(see "Backup and restore" in the manual)',
-                node.url,
-                known,
-            )
-        elif status.obstacles:
+        if status.obstacles:
             if not is_first:  # at its start, the node says itself what it waits for
                 logger.warning(
                     '%s waits for its cluster: %s', node.url, '; '.join(status.obstacles)
@@ -75,17 +65,6 @@ async def remind_while_unavailable(node: Node) -> None:
             )
         is_first = False
         await asyncio.sleep(REMINDER)
-
-
-def _url_with_other_scheme(status: NodeStatus) -> URL | None:
-    """Return the URL by which the cluster knows the node, if its scheme differs from the node's.
-
-    Then the node does not recognise itself among the members, and neither side can connect.
-    """
-    for url in (*status.voters, *status.learners, *status.replicas):
-        if id_of(url) == status.id and url.scheme != status.url.scheme:
-            return url
-    return None
 
 
 JOIN_TIMEOUT, JOIN_PAUSE = 30.0, 0.5
@@ -246,7 +225,7 @@ async def join(node: Node, client: RestClient) -> None:
     state but does not vote yet, its own status shows when it becomes a voter.
     """
     last_warning = ''
-    while node.url not in node.status.voters or not node.status.stable:
+    while not is_among(node.url, node.status.voters) or not node.status.stable:
         if node.status.role == 'detached':
             try:
                 await _request_attachment(node, client)

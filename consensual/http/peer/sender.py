@@ -127,7 +127,10 @@ class Sender(_Sender):
         if url not in self._urls:
             error = f'{url} is not a known peer of this node'
         elif self._ssl is not None and url.scheme != 'https':
-            error = f'{url} is not https, but this node uses TLS only: use https URLs for all nodes'
+            error = (
+                f'{url} is not https, but this node uses TLS only: use https URLs for all nodes. '
+                'To turn on TLS for a cluster that has data, see "Change addresses" in the manual'
+            )
             self._warnings.log(f'{self._url} cannot connect to {error}')
         elif len(data) > MESSAGE_LIMIT:
             error = f'message to {url} is too large: {len(data)} bytes, at most {MESSAGE_LIMIT}'

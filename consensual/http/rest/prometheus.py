@@ -18,6 +18,7 @@ from prometheus_client.registry import Collector
 
 from consensual._net.histogram import Histogram
 from consensual.raft import Gauge, Node, NodeMetrics, NodeStatus, Problem, RoleName, overview
+from consensual.raft.validation import is_among
 
 if TYPE_CHECKING:
     from consensual.etcd import EtcdApi
@@ -239,7 +240,11 @@ def _node_metrics(status: NodeStatus, metrics: NodeMetrics) -> Iterator[Metric]:
         ('has_leader', '1 if the node knows a leader.', status.leader is not None),
         ('voters', 'Number of voters in the configuration of the node.', len(status.voters)),
         ('replicas', 'Number of replicas without a vote.', len(status.replicas)),
-        ('is_replica', '1 if the node is a replica without a vote.', status.url in status.replicas),
+        (
+            'is_replica',
+            '1 if the node is a replica without a vote.',
+            is_among(status.url, status.replicas),
+        ),
         ('failed', '1 if the node has stopped because of an error.', status.failure is not None),
         ('last_index', 'Index of the last entry in the log.', status.last_index),
         ('commit_index', 'Index of the last entry known to be committed.', status.commit_index),

@@ -53,7 +53,7 @@ from consensual.raft.errors import (
 )
 from consensual.raft.handlers import declared_in, offered_commands
 from consensual.raft.offered_names import suggest
-from consensual.raft.validation import VERIFICATION_TIMEOUT
+from consensual.raft.validation import VERIFICATION_TIMEOUT, is_among
 
 if TYPE_CHECKING:
     from consensual.etcd import EtcdApi
@@ -464,7 +464,7 @@ def why_not_ready(node: 'raft.Node') -> str | None:
         return 'no leader is known'
     if metrics.seconds_since_leader > metrics.election_timeout:
         return f'no message from the leader for {metrics.seconds_since_leader:.1f} s'
-    if node.url not in status.voters + status.replicas:
+    if not is_among(node.url, status.voters + status.replicas):
         return 'the node is not a voter yet: it is catching up'
     if status.applied_index < status.snapshot_index:
         return 'the node is restoring its state from a snapshot'

@@ -32,6 +32,7 @@ reply after the write is durable          durability.Durability.reply_when_durab
 entries are sent while they are written   durability.Durability.send_during_write   thesis §10.2.1
 check cluster and incarnation, then term  routing.check_route                       design §4
 only empty nodes can join                 routing.is_empty                          design §4
+no campaign while it may be unreachable   state.State.can_campaign                  design §4
 a node that lost data stops voting        replication.lacks_acknowledged            design §4
 a non-member gets no votes                routing.check_membership                  §6
 one membership change at a time           membership.reject_change                  §6
@@ -51,6 +52,7 @@ the leader sends TimeoutNow               transfer.send_timeout_now             
 TimeoutNow starts an election at once     transfer.handle_timeout_now               thesis §3.10
 reads wait for a commit in this term      reads.assign_read_indexes                 thesis §6.4
 reads wait for replies from a quorum      reads.reply_to_confirmed                  thesis §6.4
+a follower confirms its own reads         reads._is_confirmed_by                    design §4
 a command is applied once                 sessions.Sessions.find                    thesis §6.3
 a batch means the same as its commands    command_batches.pack                      design §4
 a snapshot replaces old log entries       snapshots.compact                         §7

@@ -33,17 +33,17 @@ def detach_if_removed(state: State) -> None:
     the log from before it joined. Example: entry 9 adds d. While d knows only that the entries up
     to 5 are committed, its committed configuration does not have d, but d must stay.
 
-    `state.me` contains the incarnation, the random id of this node's data. No incarnation joins
-    twice, so an earlier configuration with `state.me` proves that this node was removed since.
+    Members have an incarnation, the random id of a node's data. No incarnation joins twice, so an
+    earlier configuration with that of this node proves that this node was removed since.
     """
     committed = state.committed_configuration
     if committed is state.last_checked_configuration:
         return  # an earlier call has checked this configuration
     state.last_checked_configuration = committed
-    if state.me in committed.configuration.members:
+    if state.is_among(committed.configuration.members):
         return
     if any(
-        state.me in entry.configuration.members
+        state.is_among(entry.configuration.members)
         for entry in state.configurations
         if entry.index < committed.index
     ):

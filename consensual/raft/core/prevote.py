@@ -4,7 +4,7 @@ Requesting or granting a pre-vote changes no term and no vote. So a node that wa
 cluster does not raise the term, and does not depose the leader when it is connected again.
 """
 
-from consensual.raft.core import election, terms
+from consensual.raft.core import addresses, election, terms
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.events import RequestId
 from consensual.raft.core.messages import Reason, Refused, RequestPreVote, VoteReply
@@ -27,7 +27,8 @@ def handle_election_timeout(state: State) -> None:
 
     A node that cannot become a candidate is a learner, a replica, or a removed voter. It sends
     the requests only to learn whether the cluster has committed its removal. If so, a voter replies
-    with `Reason.REMOVED`, and the node leaves the cluster.
+    with `Reason.REMOVED`, and the node leaves the cluster. For a voter under another URL, see
+    `addresses`.
     """
     if not state.can_campaign and isinstance(state.role, Follower):
         if joins_as_replica(state):
@@ -37,6 +38,7 @@ def handle_election_timeout(state: State) -> None:
             state.role.election_deadline = wait_ends_at
             return None
     state.pre_vote_round += 1
+    addresses.warn_if_unreached(state)
     deadline = state.sample_election_deadline()
     if state.can_campaign:
         state.role = PreCandidate(deadline, state.pre_vote_round)

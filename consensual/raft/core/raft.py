@@ -12,6 +12,7 @@ from typing import Any, Generic, TypeVar
 from msgspec import Struct
 
 from consensual.raft.core import (
+    addresses,
     bootstrap,
     commitment,
     departure,
@@ -247,6 +248,8 @@ class Raft:
         rejection = rejection or bootstrap.reject_while_forming(state, request)
         if rejection:
             return state.durability.reply_now(call, rejection)
+        if not state.was_reached:
+            addresses.note_request(state, request)
         # A detached node (one without a cluster) gets AppendEntries here only if it can join; see
         # `routing.check_route`.
         if isinstance(request, AppendEntries) and isinstance(state.role, Detached):

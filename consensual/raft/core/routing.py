@@ -80,7 +80,7 @@ def is_from_this_incarnation(state: State, request: Request) -> bool:
 
 def was_voter(state: State) -> bool:
     """Return whether any known configuration has this node's current incarnation as a voter."""
-    return any(entry.configuration.is_voter(state.me) for entry in state.configurations)
+    return any(state.is_among(entry.configuration.all_voters) for entry in state.configurations)
 
 
 def joins_as_replica(state: State) -> bool:

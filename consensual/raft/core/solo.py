@@ -34,6 +34,7 @@ def go_solo(state: State) -> None:
     Log and state are kept, and so is the active version. The cluster id is new and the term is
     later, so that no message of the old cluster counts in the new one, nor the other way round. The
     nodes that an operator detached from the old cluster do not join the new one by themselves.
+    The new cluster stores this node's present URL, whatever the old one had for it.
     """
     left_behind = [member.id for member in state.configuration.members if member.id != state.id]
     if state.is_attached and left_behind:
@@ -47,7 +48,8 @@ def go_solo(state: State) -> None:
     )
     latest = state.latest_configuration
     version = latest.change.program if latest.index else _own_version(state)
-    change = Reconfiguration(Configuration((state.me,)), detached=detached, program=version)
+    me = replace(state.me, url=state.address.url)
+    change = Reconfiguration(Configuration((me,)), detached=detached, program=version)
     create_cluster(state, change)
 
 

@@ -3,7 +3,7 @@
 The methods of `State` only keep its fields consistent with each other.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from hashlib import sha256
 from random import Random  # the type; instances are injected
 
@@ -227,7 +227,9 @@ class State:
     now: the time of the latest event, in seconds of the driver's monotonic clock.
     effects: what the driver will be given by the next `Raft.take_effects`.
     incarnation: a random id of this node's storage, which changes if its data is lost or erased.
-    me: this node as a member, with its current incarnation.
+    me: this node as a member, with its current incarnation. Its URL is from the latest
+        configuration that has this incarnation, and may differ from `address`; see `addresses`.
+    was_reached: a request of another member has arrived since the start.
     is_attached: this node is a member of the cluster `cluster_id`. Otherwise it is detached: it is
         new, or has left that cluster.
     next_to_apply: the first entry that the driver has not received in `Effects.committed` yet.
@@ -301,12 +303,14 @@ class State:
         'unreadable_index',
         'voted_for',
         'voter_groups',
+        'was_reached',
         'write_started_at',
     )
 
     # All are set by `load_configurations`.
     latest_configuration: ConfigurationEntry
     committed_configuration: ConfigurationEntry
+    me: Member
     is_open: bool
     release: int
     voter_groups: VoterGroups
@@ -331,7 +335,7 @@ class State:
         self.discovery = Discovery()
         self.discovery_deadline = now
         self.obstacles: list[str] = []
-        self.is_watched = self.can_compact = False
+        self.is_watched = self.can_compact = self.was_reached = False
         self.unreadable_index = 0
         self.foreign_peer: NodeId = ''
         self.snapshot = stored.snapshot if stored is not None else None
@@ -365,12 +369,11 @@ class State:
                 if hard_state.voted_for
                 else None
             )
-            self.me = Member(address.id, address.url, self.incarnation)
         self.load_configurations(self.log.first_index)
         # If a known configuration has this node, the compacted ones cannot hide that it was a
         # voter: a learner was not a voter before, because no incarnation joins twice.
         self.has_all_configurations = self.snapshot is None or any(
-            self.me in entry.configuration.members for entry in self.configurations
+            self.is_among(entry.configuration.members) for entry in self.configurations
         )
         self.role: Role = (
             Follower(self.sample_election_deadline(), now) if self.is_attached else Detached()
@@ -437,6 +440,28 @@ class State:
         self.obstacles = []
         self.effects.reset = True
 
+    def is_among(self, members: Iterable[Member]) -> bool:
+        """Return whether this incarnation is one of the members, under any URL.
+
+        Use it for members that may be from before `solo`, which stores the node's present URL.
+        """
+        return any(self._is_me(member) for member in members)
+
+    def _is_me(self, member: Member) -> bool:
+        return member.id == self.id and member.incarnation == self.incarnation
+
+    def _find_me(self) -> Member:
+        for entry in reversed(self.configurations):
+            for member in entry.configuration.members:
+                if self._is_me(member):
+                    return member
+        return Member(self.id, self.address.url, self.incarnation)
+
+    @property
+    def may_be_unreachable(self) -> bool:
+        """True if the members send to another URL than this node's own, and nothing has arrived."""
+        return self.is_attached and not self.was_reached and self.me.url != self.address.url
+
     def route_to(self, member: Member) -> Route:
         """Return the route of a message from this node to a member."""
         return Route(self.cluster_id, self.id, self.incarnation, member.id, member.incarnation)
@@ -474,11 +499,15 @@ class State:
 
         After a restart, the commit index is too low. But a configuration is appended only when the
         one before is committed. So a replica of the last two knows that its demotion is final.
+
+        A node that may be unreachable leaves the election to other voters; see `addresses`.
         """
+        if self.may_be_unreachable and self.configuration.all_voters != (self.me,):
+            return False
         if all(entry.configuration.is_replica(self.me) for entry in self.configurations[-2:]):
             return False
         return any(
-            entry.configuration.is_voter(self.me)
+            self.is_among(entry.configuration.all_voters)
             for entry in self.configurations
             if entry.index >= self.committed_configuration.index
         )
@@ -512,6 +541,7 @@ class State:
             )
         self._check_retired()
         self.latest_configuration = latest
+        self.me = self._find_me()
         self.release = 1 if latest.change.program is None else latest.change.program.release
         self.voter_groups = self.configuration.voter_groups
         self._find_committed_configuration()

@@ -11,7 +11,9 @@ from yarl import URL
 
 from consensual._host.memory_plan import MemoryPlan
 from consensual._host.resources import measure_memory_use
+from consensual.raft.core.addresses import OTHER_URL_ADVICE, describe_other_url
 from consensual.raft.core.departure import OTHER_CLUSTER_ADVICE, describe_other_cluster
+from consensual.raft.core.replication import find_failure
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.apply.failures import ChangedPast
@@ -19,7 +21,7 @@ from consensual.raft.driver.metrics import NodeMetrics
 from consensual.raft.driver.status import NodeStatus
 from consensual.raft.interfaces import MeasuredStorage, SnapshotStreaming, Storage, WatchedStorage
 from consensual.raft.overview import Gauge, Problem
-from consensual.raft.validation import id_of
+from consensual.raft.validation import id_of, is_among
 
 LOW_DISK = 1 << 29
 """A disk with fewer free bytes is almost full. So is one without room for another snapshot."""
@@ -39,12 +41,14 @@ def check_cluster(
     status: NodeStatus, metrics: NodeMetrics, state: State | None
 ) -> Iterator[Problem]:
     """Yield the problems of a node's membership and snapshot. A stopped node has no `state`."""
+    if state is not None and state.may_be_unreachable:
+        yield Problem('url', describe_other_url(state), OTHER_URL_ADVICE)
     if state is not None and state.foreign_peer and state.leader is None:
         yield Problem('cluster', describe_other_cluster(state), OTHER_CLUSTER_ADVICE)
     elif (problem := _why_unavailable(status)) is not None:
         yield problem
     elif state is not None and status.voters:
-        yield from _check_majority(status, metrics, state.settings)
+        yield from _check_majority(status, metrics, state)
         yield from _check_files(state)
         if status.stable:
             yield from _check_peers(status, state.settings)
@@ -108,11 +112,10 @@ def _why_unavailable(status: NodeStatus) -> Problem | None:
     return None
 
 
-def _check_majority(
-    status: NodeStatus, metrics: NodeMetrics, settings: Settings
-) -> Iterator[Problem]:
-    if status.role != 'leader':
+def _check_majority(status: NodeStatus, metrics: NodeMetrics, state: State) -> Iterator[Problem]:
+    if not isinstance(state.role, Leader):
         return
+    settings = state.settings
     voters = {*map(id_of, status.voters)}
     silent = [
         peer.url
@@ -123,6 +126,9 @@ def _check_majority(
     replying = len(voters) - len(silent)
     for url in silent:
         advice = 'Start it again. If it is gone for good, add a new node, then detach the old one.'
+        # Not in the text: a reason may vary, and the log recognises a problem by its text.
+        if failure := find_failure(state, state.role, id_of(url)):
+            advice = f'The last message failed: {failure}. {advice}'
         yield Problem('silent', f'{id_of(url)} does not reply to the leader.', advice)
     if silent and 2 * (replying - 1) <= len(voters):
         advice = f'Restart no other voter until {_names(silent)} is back, or is replaced.'
@@ -152,7 +158,7 @@ def _check_files(state: State) -> Iterator[Problem]:
 
 
 def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:
-    if not settings.peers or status.url in status.replicas:
+    if not settings.peers or is_among(status.url, status.replicas):
         return
     listed = {address.id for address in settings.peers}
     if listed == {status.id} and len(status.voters) > 1 and not settings.finds_peers:

@@ -37,7 +37,8 @@ class NodeStatus(Struct, frozen=True):
     The indexes count like `Context.index`: commands that share a log entry count one by one. When
     `execute` has returned, `applied_index` is at least the `Context.index` of that command.
 
-    url: the node's address.
+    url: the node's address. `voters`, `learners` and `replicas` have the URLs with which members
+        joined, so its entry there can have another scheme or path.
     id: host and port of the URL.
     role: 'leader', 'follower', 'candidate', 'pre_candidate', or 'detached' if the node is not a
         member of a cluster.

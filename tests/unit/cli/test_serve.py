@@ -16,12 +16,9 @@ from consensual.cli.serve.main import load_state_machine
 from consensual.machines import KeyValueStore
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import keep_prepared
-from consensual.raft import Node, communication
 from consensual.raft.regular_verification import verify_regularly
-from consensual.storage import MemoryStorage
 from consensual.testing.free_ports import free_url
 from tests.support.cluster import Cluster, url_of
-from tests.support.ledger import Ledger
 from tests.support.waiting import until
 from tests.unit.cli.served_cluster import nodes_served
 from tests.unit.objects.stock import Stock
@@ -80,30 +77,6 @@ async def test_detached_node_logs_reminders_until_it_joins_a_cluster(
         reminder_task.cancel()
         await asyncio.wait([reminder_task])
         assert any('was detached' in record.getMessage() for record in caplog.records)
-
-
-@pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
-@pytest.mark.parametrize(('former', 'new'), [('http', 'https'), ('https', 'http')])
-async def test_node_whose_url_has_another_scheme_than_before_is_told_to_use_the_former_one(
-    former: str, new: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    """Otherwise the log only has errors about certificates, and that it cannot reach itself."""
-    storage = MemoryStorage()
-    for scheme in (former, new):
-        url = URL(f'{scheme}://127.0.0.1:8000')
-        sender = communication.Sender([url], {})
-        machine = Ledger()
-        async with Node.from_url(
-            url, sender=sender, state_machine=machine, storage=storage
-        ) as node:
-            if scheme == former:
-                assert await node.solo() is None
-            reminding = asyncio.create_task(remind_while_unavailable(node))
-            await asyncio.sleep(REMINDER / 2)
-            reminding.cancel()
-            errors = [it.getMessage() for it in caplog.records if it.levelname == 'ERROR']
-            assert len(errors) == (scheme == new)
-    assert f'knows it as {former}://127.0.0.1:8000/: start it again with that URL' in errors[0]
 
 
 @pytest.mark.more

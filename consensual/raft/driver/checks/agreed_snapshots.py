@@ -284,7 +284,7 @@ class AgreedSnapshots(Component):
             self.tried = attempt.revision
         # A node that catches up must not capture its state for each attempt that has failed.
         foreseen = agreement.foresee(state.log, state.commit_index)
-        is_answering = foreseen.is_open and state.me in agreement.voters
+        is_answering = foreseen.is_open and state.is_among(agreement.voters)
         if is_replayed:
             # A digest from before the start may still complete the agreement. But that digest may
             # be of other code, and an operator's request was not meant for the replayed state.
@@ -372,7 +372,7 @@ class AgreedSnapshots(Component):
         self._is_leaving = True
         state = self._runtime.state
         attempt = self.attempt
-        if attempt is not None and state.me in attempt.agreement.voters and state.leader:
+        if attempt is not None and state.is_among(attempt.agreement.voters) and state.leader:
             with suppress(TimeoutError):
                 async with timeout(state.settings.heartbeat):
                     await self._answer(attempt, objection='was stopping')
@@ -398,7 +398,7 @@ class AgreedSnapshots(Component):
     def _report_difference(self, agreement: Agreement) -> None:
         state = self._runtime.state
         number = count_up_to(agreement.index, state)
-        past = changed_state(number, was_voter=state.me in agreement.voters)
+        past = changed_state(number, was_voter=state.is_among(agreement.voters))
         self._applier.checksums.failures.report(past)
         self._applier.checksums.failures.log_once(self._runtime.logger, state.id)
 
