@@ -113,7 +113,7 @@ def _report_obstacles(state: State, found: list[str]) -> None:
             discovery.reported = frozenset([text])
             state.warn(text)
         return
-    if state.is_attached:
+    if state.is_attached or _may_be_checking_files(state):
         is_urgent = False
     elif len(discovery.replies) < len(_others(state)):
         is_urgent = not discovery.reported
@@ -124,6 +124,22 @@ def _report_obstacles(state: State, found: list[str]) -> None:
         state.warn(f'{state.id} waits for the other nodes: {"; ".join(found)}')
 
 
+def _may_be_checking_files(state: State) -> list[NodeId]:
+    """Return the nodes, also this one, that may only be busy with the files of their peers.
+
+    That is usual if nodes share a directory. A node lists no peers until it has checked the files,
+    and it checks each only after that peer has replied.
+    """
+    found = [
+        node_id
+        for node_id, reply in state.discovery.replies.items()
+        if not (reply.peers or reply.cluster_id or reply.is_replica)
+    ]
+    if any(not file.is_stray for file in state.settings.peer_files):
+        found.append(state.id)
+    return found
+
+
 def _peers_yet_to_start(state: State) -> list[NodeId]:
     """Return the silent peers of a new node, if they are its only obstacles; see `QUIET_START`."""
     discovery = state.discovery
@@ -131,7 +147,8 @@ def _peers_yet_to_start(state: State) -> list[NodeId]:
         return []
     running = discovery.replies.keys() | discovery.wrong_ids.keys()
     silent = [node_id for node_id in _others(state) if node_id not in running]
-    harmless = [_obstacle(state, node_id) for node_id in silent]
+    starting = {*silent, *_may_be_checking_files(state)}
+    harmless = [_obstacle(state, node_id) for node_id in _others(state) if node_id in starting]
     if joins_as_replica(state):  # without those peers, there is no cluster to join
         harmless.insert(0, _obstacle_of_list(state))
     return silent if state.obstacles == harmless else []
@@ -563,7 +580,8 @@ def _obstacle(state: State, node_id: NodeId) -> str:
             url = next(address.url for address in state.settings.peers if address.id == node_id)
             text += (
                 '. If no other node has later data of that cluster, run "consensual solo --node '
-                f'{url}", or solo() in its program. It keeps its data, and {state.id} joins it'
+                f'{url}", or operations.solo() in its program. It keeps its data, and {state.id} '
+                'joins it'
             )
         return text
     if reply.is_replica:
@@ -614,7 +632,7 @@ def _obstacles_of_cluster(state: State) -> list[str]:
         other = next(member for member in state.configuration.members if member.id != state.id)
         text += (
             f'. If {other.id} runs, and says that its data are out of date, it has lost the end of '
-            f'its log: {_recovery_advice(state.me.url, other.id)}'
+            f'its log: {_recovery_advice(state.address.url, other.id)}'
         )
     return [text]
 
@@ -644,5 +662,5 @@ def _recovery_advice(sound: str, damaged: NodeId) -> str:
     """
     return (
         f'stop {damaged}, and move its files aside. Then run "consensual solo --node {sound}", or '
-        f'solo() in its program, and start {damaged} again'
+        f'operations.solo() in its program, and start {damaged} again'
     )

@@ -71,7 +71,7 @@ class Run:
             runtime, self.agreed_snapshots, reports, commands, self.read_requests
         )
         reports.explain_no_agreed_snapshot = self.agreed_snapshots.explain
-        runtime.make_report = reports.encode
+        runtime.make_report = reports.handle_request
         runtime.applier.session_limit = runtime.settings.session_limit
         # Components that add or count commands come before `command_requests`, which sends them.
         runtime.components = (

@@ -249,6 +249,7 @@ class MemberReports:
         activation waits for them, and the lost incarnation of a node whose new one replies.
     collections: how many times `latest` was collected.
     is_awaited: a call waits for the next collection, which `Upgrades` starts.
+    is_awaited_by_peer: since the last one began, another member has waited for an activation.
     """
 
     def __init__(self, runtime: RaftRuntime, find_problems: Callable[[], list[Problem]]) -> None:
@@ -260,14 +261,17 @@ class MemberReports:
         self.agreed_index = 0
         self.explain_no_agreed_snapshot: Callable[[], str | None] = lambda: None
         self.collections = 0
-        self.is_awaited = False
+        self.is_awaited = self.is_awaited_by_peer = False
         self._started_at = runtime.loop.time()
         self._activity = ActivityCounter(
             runtime.loop, lambda it: runtime.metrics_reporter.add(it, runtime.state)
         )
 
-    def encode(self) -> str:
+    def handle_request(self, request: GetReport) -> str:
         """Return this node's own report as JSON text."""
+        if request.awaits_activation and request.route.sender != self._runtime.state.id:
+            self.is_awaited_by_peer = True
+            self._runtime.schedule()
         return json.encode(self.make(), enc_hook=str).decode()
 
     def make(self) -> MemberReport:
@@ -360,11 +364,12 @@ class MemberReports:
         """Return the reports of some members, at least one. For `timeout`, see `collect`."""
         runtime = self._runtime
         replies = {member: runtime.loop.create_future() for member in members}
+        make_request = partial(GetReport, awaits_activation=self.is_awaited)
         for member, reply in replies.items():
             if is_silent_replica(runtime.state, member):
                 reply.set_result(None)
             else:
-                runtime.send_to_member(member, GetReport, partial(_set_reply, reply))
+                runtime.send_to_member(member, make_request, partial(_set_reply, reply))
         await wait(replies.values(), timeout=min(timeout, self._patience))
         return {
             member: _read_reply(reply, runtime.find_send_failure(member.id))

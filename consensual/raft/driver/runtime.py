@@ -91,14 +91,15 @@ class RaftRuntime:
     is_stopping: a clean stop has begun. The node still works, but takes over no leadership.
     components: the other components of the driver, called in each turn. Must be set before the
         start.
-    make_report: returns this node's `MemberReport` as JSON text. Must be set before the start.
+    make_report: returns this node's `MemberReport` as JSON text, for a request. Must be set before
+        the start.
     on_change: called after a turn that changed role, term, leader or membership.
     on_failure: called once, if an error stops the node.
     """
 
     state: State
     components: Sequence[Component]
-    make_report: Callable[[], str]
+    make_report: Callable[[GetReport], str]
 
     def __init__(  # noqa: PLR0913 - the node's components meet here
         self,
@@ -190,8 +191,9 @@ class RaftRuntime:
         if owner != me.id and not stored.is_empty:
             raise StorageMismatch(
                 f'{self._storage!r} holds the data of {owner}, not of {me.id}: use a different '
-                f'storage. Only if the cluster of {owner} is lost and {me.id} should continue with '
-                f'its data, run: python -m consensual storage readdress PATH {me.url}'
+                'storage. For a planned move, see "Change addresses" in the manual. Only if the '
+                f'cluster of {owner} is lost and {me.id} should continue with its data, run: '
+                f'python -m consensual storage readdress PATH {me.url}'
             )
         if owner != me.id:
             return None
@@ -379,7 +381,7 @@ class RaftRuntime:
         if isinstance(request, GetReport):  # handled by the driver, without the core
             rejection = routing.check_route(self.state, request)
             return on_reply(
-                rejection or ReportReply(request.route.reply_route(), self.make_report())
+                rejection or ReportReply(request.route.reply_route(), self.make_report(request))
             )
         if type(request) is InstallSnapshot and not self.streams.make_room(self.state):
             return on_reply(Refused(Reason.BUSY))  # the leader goes on after its next heartbeat

@@ -78,7 +78,7 @@ def test_first_calls_write_to_a_new_attribute_after_its_activation(nodes, caplog
         assert warnings_in(caplog) == []
 
 
-def test_last_node_of_a_deployment_waits_for_the_next_poll_of_the_leader():
+def test_last_node_of_a_deployment_waits_for_the_activation():
     with running(shop(), write_time=0.02) as simulation:
         *others, last = simulation
         stop_all(simulation)
@@ -90,6 +90,36 @@ def test_last_node_of_a_deployment_waits_for_the_next_poll_of_the_leader():
         last.call(last.machine.sell()).result()
         simulation.run(3)
         assert [node.machine.sold for node in simulation] == [1, 1, 1]
+
+
+@pytest.mark.parametrize('seconds', [2.0, 2.3, 2.6])
+def test_last_node_of_a_deployment_does_not_wait_for_the_next_poll_of_the_leader(seconds):
+    """The leader polls once a second, and the restarts meet different moments of its pause."""
+    with running(shop()) as simulation:
+        for node in sorted(simulation, key=lambda node: node is not simulation.leader):
+            simulation.run(seconds)
+            node.restart_with(shop('attribute'))
+        node.ensure_linearizable().result()
+        started_at = simulation.now
+        node.call(node.machine.sell()).result()
+        assert simulation.now - started_at < 0.1
+        assert node.machine.sold == 1
+
+
+def test_nodes_that_wait_for_an_activation_do_not_make_each_other_poll_without_a_pause():
+    """The last node stays away, so no activation ends the polling."""
+    with running(shop()) as simulation:
+        before = simulation.network.carried
+        simulation.run(5)
+        idle = simulation.network.carried - before
+        first, second, _ = simulation
+        stop_all(simulation)
+        first.restart_with(shop('attribute'))
+        second.restart_with(shop('attribute'))
+        first.call(first.machine.sell()).result()
+        before = simulation.network.carried
+        simulation.run(5)
+        assert simulation.network.carried - before < 2 * idle
 
 
 def test_first_call_runs_with_a_new_flag():

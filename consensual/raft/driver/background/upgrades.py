@@ -57,7 +57,11 @@ class Upgrades(Component):
         self._comparison_pause = FIRST_PAUSE
 
     def before_step(self) -> None:
-        """Poll the members every second, while this node leads or a call waits for the replies."""
+        """Poll the members every second, while this node leads or a call waits for the replies.
+
+        A leader does not pause if a member waits for the activation. That member has usually just
+        started, as the last one of a deployment.
+        """
         state = self._runtime.state
         latest = state.latest_configuration
         if latest is not self._checked and state.is_attached:
@@ -65,11 +69,16 @@ class Upgrades(Component):
             active = latest.change.program
             self._is_ahead = latest.index > 0 and not has_all(active, state.settings.program)
             self._warn_of_missing_commands(active)
-        if not self._is_ahead or self._polling is not None or self._timer.time is not None:
+        if not self._is_ahead or self._polling is not None:
             return
         # Before its first commit, a leader would ignore the reports, and lose an `INTERVAL`.
         can_activate = isinstance(state.role, Leader) and is_between_changes(state, state.role)
-        if can_activate or self._member_reports.is_awaited:
+        reports = self._member_reports
+        is_urgent = can_activate and reports.is_awaited_by_peer
+        if self._timer.time is not None and not is_urgent:
+            return
+        if can_activate or reports.is_awaited:
+            reports.is_awaited_by_peer = False
             self._polling = self._runtime.loop.create_task(self._poll())
             self._polling.add_done_callback(self._end_polling)
 

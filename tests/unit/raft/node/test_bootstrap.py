@@ -6,11 +6,14 @@ The command `add` appends a value to the list `entries`, and returns the number 
 """
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
 from consensual.raft.core.messages import MessageKind
 from consensual.raft.errors import ClusterForming, InvalidParameters, NotMember
+from consensual.raft.interfaces import SharesDirectory
+from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, cut, delay, names_of, url_of, urls_of
 from tests.support.marks import in_virtual_time
 
@@ -48,6 +51,53 @@ async def test_start_logs_causes_only_if_the_wait_lasts_and_no_line_twice(
         await start(cluster, 'c')
         await cluster['a'].execute('add', 'x')
         assert len(set(caplog.messages)) == len(caplog.messages)
+
+
+class StorageBesideEmptyFiles(MemoryStorage, SharesDirectory):
+    """Its directory has the new files of some peers. To check one takes an election timeout."""
+
+    def __init__(self, peers: str) -> None:
+        super().__init__()
+        self.peer_files = {name: Path(f'{name}.db') for name in peers}
+
+    async def is_stray(self, _peer: str) -> bool:
+        await asyncio.sleep(ELECTION_TIMEOUT)
+        return False
+
+
+@pytest.mark.parametrize(('name', 'files'), [('a', 'b'), ('b', 'a')])
+async def test_healthy_start_blames_no_node_that_checks_the_files_of_its_peers(
+    name: str, files: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with Cluster('', peers=urls_of('ab')) as cluster:
+        storages = {name: StorageBesideEmptyFiles(files)}
+        nodes = [cluster.make(each, storage=storages.get(each)) for each in 'ab']
+        await asyncio.gather(*(node.start() for node in nodes))
+        await cluster['a'].execute('add', 'x')
+        assert caplog.messages == []
+
+
+async def test_start_names_only_the_late_node_while_another_waits_to_check_its_file(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with Cluster('', peers=urls_of('abc')) as cluster:
+        nodes = cluster.make('a'), cluster.make('b', storage=StorageBesideEmptyFiles('c'))
+        await asyncio.gather(*(node.start() for node in nodes))
+        await asyncio.sleep(20)
+        await start(cluster, 'c')
+        await cluster['a'].execute('add', 'x')
+        assert sorted(caplog.messages) == ['a waits for c', 'b waits for c']
+
+
+async def test_node_without_a_list_of_peers_is_still_named(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with Cluster('', peers=urls_of('ab')) as cluster:
+        await cluster.make('b', peers=()).start()
+        await start(cluster, 'a')
+        await asyncio.sleep(10 * ELECTION_TIMEOUT)
+        (message,) = caplog.messages
+        assert 'b takes no part in a bootstrap' in message
 
 
 async def test_single_peer_forms_a_cluster_at_once() -> None:
