@@ -9,7 +9,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from consensual.testing.soak.cluster import Report, draw_plan, run_plan, with_lasting_faults
+from consensual.testing.soak.cluster import (
+    Report,
+    draw_plan,
+    run_plan,
+    with_lasting_faults,
+    with_moves,
+)
 from consensual.testing.soak.deployment import run_deployment
 from consensual.testing.soak.pipelines import run_pipeline
 
@@ -73,6 +79,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         const='lasting',
         help=f'like --replicas, but every seed, not one of {EXTRA_EVERY}, streams its snapshots '
         'through SQLite, and must make progress while a minority stays dead or cut off',
+    )
+    scenario.add_argument(
+        '--addresses',
+        action='store_const',
+        dest='scenario',
+        const='addresses',
+        help='like --replicas, and nodes restart under other URLs, while the stored ones still '
+        'lead to them or not',
     )
     scenario.add_argument(
         '--clients',
@@ -139,7 +153,9 @@ def _run_cluster(
     seed: int, seconds: float, trace: Path | None = None, *, scenario: str | None
 ) -> Report:
     """Simulate the plan of a seed. Save its trace if a path is given."""
-    plan = draw_plan(seed, seconds, has_replicas=scenario in ('replicas', 'lasting'))
+    plan = draw_plan(seed, seconds, has_replicas=scenario in ('replicas', 'lasting', 'addresses'))
+    if scenario == 'addresses':
+        plan = with_moves(plan)
     if scenario == 'lasting' or _has_extra(seed):
         plan = with_lasting_faults(plan)
     if trace is None:

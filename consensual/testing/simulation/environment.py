@@ -6,6 +6,8 @@ from itertools import cycle
 from random import Random
 from typing import Any
 
+from yarl import URL
+
 from consensual.testing.invariants.checker import InvariantChecker
 from consensual.testing.linearizability.history import History
 from consensual.testing.simulation.disk import Disk
@@ -36,6 +38,7 @@ class Environment:
     streams_snapshots: whether those disks may stream snapshots; see `streaming_disks`.
     limits: replace those in the `Settings` of each node, by field name. Set them before the first
         node starts.
+    moved: by name, the URL with which a node starts, if that is not its usual one.
     """
 
     def __init__(  # noqa: PLR0913 - settings by name
@@ -72,6 +75,7 @@ class Environment:
         self.make_disk: Callable[..., Disk] = Disk
         self.streams_snapshots = False
         self.limits: Mapping[str, int] = {}
+        self.moved: dict[str, URL] = {}
 
     def __repr__(self) -> str:
         return f'Environment(seed={self.seed}, {self.timeline!r})'

@@ -77,12 +77,14 @@ class Network:
         error instead of replying.
     intercept: called when a message is about to arrive, with its link, its exchange, and a function
         that delivers it. If it returns True, the message arrives only when that function is called.
+    only_urls: by name, the only URL that leads to a node. Other nodes are reached with any path.
     """
 
     def __init__(self, timeline: VirtualClock, seed: int) -> None:
         self.carried = self.lost = self.carried_bytes = 0
         self.on_failure: Callable[[str, BaseException], None] = lambda *_: None
         self.intercept: Callable[[Link, Exchange, Callable[[], None]], bool] | None = None
+        self.only_urls: dict[str, URL] = {}
         self._timeline = timeline
         self._seed = seed
         self._endpoints: dict[str, Endpoint] = {}
@@ -167,6 +169,7 @@ class Network:
     def heal(self) -> None:
         """Mend all links, and set the conditions of all links back to `QUIET`."""
         self._cuts.clear()
+        self.only_urls.clear()
         self._noises.clear()
         self.noise = QUIET
 
@@ -420,6 +423,8 @@ class NetworkSender(Sender):
             raise ReceiverUnavailable(f'{url} is not a peer that {self._name} knows')
         if not self._process.is_alive:
             raise ReceiverUnavailable(f'{self._name} has crashed')
+        if self._network.only_urls.get(url.authority, url) != url:
+            raise ReceiverUnavailable(f'no node is at {url}')
         # The URL of a simulated node has its name in place of host and port.
         text = _encode(message)
         reply = self._process.create_future()

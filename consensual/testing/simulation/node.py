@@ -505,7 +505,7 @@ class SimulatedNode(Generic[Made]):
         # Traces contain the limits, and must not differ with the memory of the host.
         limits = {'catch_up_limit': AMPLE_MEMORY.catch_up, **world.limits}
         node = with_limits(limits, ObservedNode if world.is_watched else Node).from_url(
-            self.url,
+            world.moved.get(name, self.url),
             sender=NetworkSender(world.network, name, process),
             state_machine=None if is_mapping else machine,
             processors=machine.processors if is_mapping else None,

@@ -27,6 +27,7 @@ from consensual.testing.models import KeyValue
 from consensual.testing.simulation.clients import ClientRequest, Clients
 from consensual.testing.simulation.simulation import Simulation
 from consensual.testing.soak.lasting_faults import LastingFaults, draw_lasting_faults
+from consensual.testing.soak.moves import draw_moves
 from consensual.testing.soak.replica_faults import draw_replica_faults
 from consensual.testing.soak.streaming_disk import streaming_disks
 from consensual.testing.soak.stress import Stress, Tickets, draw_stress
@@ -315,6 +316,17 @@ def draw_plan(
         draw_stress(seed, seconds, has_large_values=max_value_size > 0) if has_stress else None,
         replicas,
     )
+
+
+def with_moves(plan: Plan) -> Plan:
+    """Return a plan in which nodes also restart under other URLs.
+
+    It keeps half of the other faults. With all of them, the cluster would rarely serve its clients.
+    """
+    random = Random(f'moves {plan.seed}')  # noqa: S311 - reproducible
+    moves = draw_moves(random, plan.names + plan.spare_nodes + plan.replicas, plan.seconds)
+    kept = plan.schedule[::2]
+    return replace(plan, schedule=[*kept, *(ScheduledFault(*move) for move in moves)])
 
 
 def with_lasting_faults(plan: Plan) -> Plan:

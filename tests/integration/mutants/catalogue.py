@@ -7,12 +7,14 @@ For mutants that the simulator cannot kill, with the reasons, see `survivors`.
 """
 
 from tests.integration.mutants.access import ACCESS
+from tests.integration.mutants.addresses import MOVED, STARTED, UNREACHED
 from tests.integration.mutants.backups import BACKED_UP
 from tests.integration.mutants.batches import BATCHES
 from tests.integration.mutants.callers import CALLERS
 from tests.integration.mutants.compaction import SENDING, TAKING
 from tests.integration.mutants.elections import DURABLE, ELECTIONS
 from tests.integration.mutants.files import FILES
+from tests.integration.mutants.follower_reads import CONFIRMED, PROMPT
 from tests.integration.mutants.founding import FOUNDED
 from tests.integration.mutants.full_queues import FULL_QUEUES
 from tests.integration.mutants.installing import INSTALLING, RESTORING
@@ -45,6 +47,8 @@ MUTANTS = (
     *REPLICAS,
     *PROGRESS,
     *FULL_QUEUES,
+    *MOVED,
+    *CONFIRMED,
 )
 TESTED = (
     *TAKING,
@@ -63,6 +67,9 @@ TESTED = (
     *IN_USE,
     *RETAINED,
     *BATCHES,
+    *UNREACHED,
+    *STARTED,
+    *PROMPT,
     *SCHEDULED,
     *OVERLOAD,
 )

@@ -46,7 +46,7 @@ REPLAYS = (
         0,
         killed_by=(
             START_TEST,
-            'test_last_node_of_a_deployment_waits_for_the_next_poll_of_the_leader',
+            'test_last_node_of_a_deployment_waits_for_the_activation',
         ),
     ),
     Mutant(

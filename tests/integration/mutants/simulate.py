@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 
 from consensual.testing import InvariantViolation, Simulation
-from consensual.testing.soak.cluster import draw_plan, run_plan, with_lasting_faults
+from consensual.testing.soak.cluster import draw_plan, run_plan, with_lasting_faults, with_moves
 from consensual.testing.soak.deployment import run_deployment
 from consensual.testing.soak.pipelines import run_pipeline
 from tests.unit.simulation import workshop
@@ -56,6 +56,10 @@ def play_lasting(seed: int) -> list[InvariantViolation]:
     return run_plan(with_lasting_faults(draw_plan(seed, 4.0, has_replicas=True))).broken
 
 
+def play_moves(seed: int) -> list[InvariantViolation]:
+    return run_plan(with_moves(draw_plan(seed, 10.0, has_replicas=True))).broken
+
+
 def check_steps(simulation: Simulation) -> None:
     if (steps := simulation.timeline.steps) > MOST_STEPS:
         raise Storm(f'{steps} steps in {simulation.now:.0f} s')
@@ -77,6 +81,8 @@ if __name__ == '__main__':
         )
     elif scenario == 'lasting':
         found = find_invariant(play_lasting, [*map(int, seeds)], invariant)
+    elif scenario == 'addresses':
+        found = find_invariant(play_moves, [*map(int, seeds)], invariant)
     elif scenario == 'pipelines':
         found = find_invariant(
             lambda seed: run_pipeline(seed, 10.0).broken, [*map(int, seeds)], invariant
