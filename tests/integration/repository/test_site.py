@@ -38,6 +38,9 @@ RELEASED = re.findall(
     migration operations random-tests reference/adapters reference/errors reference/http
     reference/node reference/objects reference/ports reference/testing rest simulator storage
     testing
+    guides/bulk operations/agreed-snapshots operations/consistency operations/large-state
+    operations/overload operations/rotation reference/invariants reference/memory
+    reference/queue-rules reference/redis-transport reference/storage-rules
     """,
 )
 """The addresses of pages in earlier releases."""
