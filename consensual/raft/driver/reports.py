@@ -340,8 +340,8 @@ class MemberReports:
         if not runtime.state.is_attached or not members:
             return {me: self.make()}
         reports = await self.collect_from(members, timeout)
-        # An activation does not wait for a replica that `latest` lacks. So an impatient caller,
-        # to whom a slow replica looks silent, must not decide what is in there.
+        # To an impatient caller, a slow member looks silent. That must not get into `latest`, which
+        # decides whether a call waits for an activation, or is refused.
         if replicas and timeout >= self._patience:
             replying = {member.id for member, report in reports.items() if not report.error}
             excused = {it for it in reports if configuration.is_replica(it) or it.id in replying}
@@ -367,24 +367,31 @@ class MemberReports:
         make_request = partial(GetReport, awaits_activation=self.is_awaited)
         for member, reply in replies.items():
             if is_silent_replica(runtime.state, member):
-                reply.set_result(None)
+                reply.set_result(self._report_silence(member.id))
             else:
-                runtime.send_to_member(member, make_request, partial(_set_reply, reply))
+                runtime.send_to_member(member, make_request, partial(self._set_reply, reply))
         await wait(replies.values(), timeout=min(timeout, self._patience))
         return {
-            member: _read_reply(reply, runtime.find_send_failure(member.id))
+            member: reply.result() if reply.done() else self._report_silence(member.id)
             for member, reply in replies.items()
         }
 
+    def _set_reply(
+        self, future: 'Future[MemberReport]', request: Request, reply: Reply | None
+    ) -> None:
+        if future.done():
+            return
+        if reply is None:  # now, because a reply to any other message erases the reason
+            future.set_result(self._report_silence(request.route.receiver))
+        else:
+            future.set_result(_read_reply(reply))
 
-def _set_reply(future: 'Future[Reply | None]', _: Request, reply: Reply | None) -> None:
-    if not future.done():
-        future.set_result(reply)
+    def _report_silence(self, node_id: str) -> MemberReport:
+        failure = self._runtime.find_send_failure(node_id)
+        return MemberReport(f'no reply ({failure})' if failure else 'no reply')
 
 
-def _read_reply(future: 'Future[Reply | None]', failure: str) -> MemberReport:
-    """Return the report in a reply. `failure` is the sender's reason if there is no reply."""
-    reply = future.result() if future.done() else None
+def _read_reply(reply: Reply) -> MemberReport:
     match reply:
         case ReportReply(report=report):
             try:
@@ -393,7 +400,7 @@ def _read_reply(future: 'Future[Reply | None]', failure: str) -> MemberReport:
                 return MemberReport(f'invalid report: {error}')
         case Refused(reason=reason, detail=detail):
             return MemberReport(f'refused: {reason} {detail}'.rstrip())
-    return MemberReport(f'no reply ({failure})' if failure else 'no reply')
+    return MemberReport('no reply')
 
 
 def _to_json(record: Struct) -> dict[str, Any]:
