@@ -93,10 +93,13 @@ class Reloading:
                 self._error = str(error)
         return self._context
 
-    def check(self, name: str, host: str | None = None) -> Iterator['raft.Problem | raft.Gauge']:
+    def check(
+        self, name: str, host: str | None = None, *, is_for_peers: bool = True
+    ) -> Iterator['raft.Problem | raft.Gauge']:
         """Yield the problems of the certificates of the node with that id; see `Node.add_check`.
 
         host: the name or address that the certificate must be valid for. None accepts any.
+        is_for_peers: False if only clients see the certificate, so nodes need not accept it.
         """
         self.current()
         if self._error:
@@ -112,7 +115,7 @@ class Reloading:
         yield raft.Gauge('certificate_expiry_seconds', first.end)
         remaining = first.end - time.time()
         # A failure is tried again each time, because a certificate may become valid.
-        if remaining > 0 and not self._error and self._proven is not self._context:
+        if is_for_peers and remaining > 0 and not self._error and self._proven is not self._context:
             if reason := _try_handshake(self._tls, host):
                 text = f'The certificate of {name} cannot be used between nodes: {reason}.'
                 advice = (

@@ -49,11 +49,6 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
     return DONE
 
 
-async def fetch_application(client: RestClient, cluster: Status, timeout: float) -> Overview | None:
-    """Return `merge_overviews` of `fetch_overviews`."""
-    return merge_overviews(await fetch_overviews(client, cluster, timeout))
-
-
 async def fetch_overviews(
     client: RestClient, cluster: Status, timeout: float
 ) -> dict[str, Overview]:

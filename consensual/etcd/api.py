@@ -137,6 +137,9 @@ PREFIXES = '/v3', '/v3beta'
 LOGIN, BACKUP, ALARM = '/auth/authenticate', '/maintenance/snapshot', '/maintenance/alarm'
 """`LOGIN` needs no token. `ALARM` needs the operator token to change an alarm, not to list them."""
 
+MEMBER_LISTS = frozenset({'/cluster/member/list', '/cluster/member/remove'})
+"""The requests whose responses list the members."""
+
 FOR_OPERATORS = frozenset({BACKUP, '/cluster/member/remove', '/maintenance/transfer-leadership'})
 """Requests that need the operator token."""
 
@@ -179,6 +182,7 @@ class EtcdApi:
     counters: for the metrics.
     open_requests: the requests that may wait without a time limit. `drain` ends them.
     grpc_port: where the node serves gRPC, or None. `GET /version` tells it to other members.
+    accepts_peers: False if the URLs of the members belong to another transport; see `Receiver`.
     """
 
     def __init__(
@@ -192,6 +196,7 @@ class EtcdApi:
         self.health = Health(node, self.open_requests)
         self.counters = Counters()
         self.grpc_port: int | None = None
+        self.accepts_peers = True
         self._maintenance = maintenance = Maintenance(node, self.header, self.health.until_current)
         self._elections = Elections(node, self.header, self._read, self._apply)
         self._backups = BackupFiles(node)
@@ -340,6 +345,7 @@ class EtcdApi:
 
         limit: the largest size of the request's body, in bytes.
         """
+        hides_members = path in MEMBER_LISTS and not self.accepts_peers
 
         async def handle(request: web.Request) -> web.StreamResponse:
             with RequestMemory(self.limits.budgets, PATIENCE) as memory:
@@ -351,6 +357,8 @@ class EtcdApi:
                     raise EtcdError(INVALID, f'invalid JSON: {error}') from error
                 call = self.call_for(path, request.headers.get('Authorization'))
                 fields = await call(value)
+            if hides_members:
+                responses.hide_client_urls(fields, self._node, request.scheme, request.host)
             if not isinstance(fields, LargeResponse):
                 return _response(fields)
             chunks = await self.encode_large(encode_json(fields), fields.room)

@@ -140,6 +140,26 @@ def members_of(node: 'raft.Node') -> list[dict[str, Any]]:
     ]
 
 
+def hide_client_urls(
+    fields: Mapping[str, Any], node: 'raft.Node', scheme: str, authority: str
+) -> None:
+    """Leave a client URL only to this node, in a response that lists the members.
+
+    For a port beside another transport: clients would send their tokens to the members' URLs.
+
+    scheme, authority: where the client has sent the request. Only it knows how it reaches a port
+        that listens on all addresses, or is mapped to another one.
+    """
+    try:
+        own = URL(f'{scheme}://{authority}').origin()
+    except ValueError:  # such as a target of gRPC that names no host
+        own = None
+    for member in fields['members']:
+        del member['clientURLs']
+        if own is not None and member['ID'] == member_id_of(node.url):
+            member['clientURLs'] = [_with_port(own)]
+
+
 def _with_port(url: URL) -> str:
     """Return a URL as text. `str` would leave out the ports 80 and 443, which clients need."""
     if url.port is None:

@@ -1,6 +1,7 @@
 """The receiver: serves a node on one port, for other nodes, clients and operators.
 
 `assemble` builds a node with its sender and its receiver, for `Cluster` and for `consensual serve`.
+`make_client_port` builds the port of a `Cluster` that has another transport.
 """
 
 import ssl
@@ -74,6 +75,10 @@ class Receiver(_Receiver):
     insecure: allow network access without tokens or certificates.
     grpc: let `start` also serve etcd's gRPC API on the port, if the state machine is a
         `KeyValueStore`. Needs the extra `grpc`, and sets the ALPN protocols of `ssl`.
+    accepts_peers: False for a port that serves only clients and operators, beside another
+        transport. It takes no message of another node, and sends no client or tool to the URL of a
+        member. Pass `host` and `port`, and no `peer_token`: a client or operator token is enough.
+        `ssl` need not match the node's URL, and `stop` leaves the node's sender open.
 
     Each token can be a pair, while one replaces the other. Both are accepted then.
 
@@ -97,9 +102,12 @@ class Receiver(_Receiver):
         allowed_hosts: Collection[str] = (),
         insecure: bool = False,
         grpc: bool = False,
+        accepts_peers: bool = True,
     ) -> None:
         url = node.url
-        if (url.scheme == 'https') != (ssl is not None):
+        if not accepts_peers:
+            _check_client_port(node, peer_token)
+        elif (url.scheme == 'https') != (ssl is not None):
             raise InvalidParameters(
                 f'ssl does not match {url}: set an SSLContext for an https URL, and none for http'
             )
@@ -107,8 +115,12 @@ class Receiver(_Receiver):
         self._host = host if host is not None else (url.host or '')
         self._handshake = HandshakeServer(url, peer_token)
         self._has_grpc = grpc
+        self._accepts_peers = accepts_peers
+        self._has_port = accepts_peers or port is not None  # that of the URL is the transport's
         self._outgoing = (  # for gRPC, which asks the other members for their addresses
-            Reloading(ssl, ssl.client_context) if grpc and isinstance(ssl, TLS) else None
+            Reloading(ssl, ssl.client_context)
+            if grpc and accepts_peers and isinstance(ssl, TLS)
+            else None
         )
         context = _context_of(ssl, has_grpc=grpc)
         is_mutual = needs_certificate(current_context(context))
@@ -120,12 +132,14 @@ class Receiver(_Receiver):
                 )
             hosts = [*filter(None, (url.host, self._host)), *allowed_hosts]
         self._access = Access(client_token=client_token, operator_token=operator_token, hosts=hosts)
-        is_protected = is_mutual or (peer_token is not None and self._access.needs_token)
+        is_open_to_peers = accepts_peers and peer_token is None
+        is_protected = is_mutual or (self._access.needs_token and not is_open_to_peers)
         if not is_protected and not insecure and not is_loopback(self._host):
+            tokens = 'peer_token and client_token' if accepts_peers else 'client_token'
             raise InsecureAddress(
-                f'anyone who can reach {self._host} could control this node: set peer_token and '
-                'client_token, or an SSLContext that requires certificates. Only if the network is '
-                'protected in another way, set insecure=True'
+                f'anyone who can reach {self._host} could control this node: set {tokens}, or an '
+                'SSLContext that requires certificates. Only if the network is protected in '
+                'another way, set insecure=True'
             )
         self.etcd: EtcdApi | None = None  # set by `install`
         self._grpc: GrpcServer | None = None
@@ -142,7 +156,7 @@ class Receiver(_Receiver):
         if isinstance(node, raft.Node):
             node.add_check(partial(self._limits.check, id_of(url)))
         if isinstance(context, Reloading) and isinstance(node, raft.Node):
-            node.add_check(partial(context.check, id_of(url), url.host))
+            node.add_check(partial(context.check, id_of(url), url.host, is_for_peers=accepts_peers))
         # Called by `drain`. Each rejects new requests of one kind, and finishes those in progress.
         self._drains: list[Callable[[float], Awaitable[None]]] = []
 
@@ -169,20 +183,29 @@ class Receiver(_Receiver):
         requests = RequestsInFlight()
         requests.install(app)
         self._drains.append(requests.drain)
-        PeerServer(self._node, self._access, self._handshake, self._limits).install(app)
+        accepts_peers = self._accepts_peers
+        if accepts_peers:
+            PeerServer(self._node, self._access, self._handshake, self._limits).install(app)
         if isinstance(self._node, raft.Node):
             limits = self._limits
-            clients = ClientServer(self._node, self._access, unread=limits)
+            clients = ClientServer(
+                self._node, self._access, unread=limits, accepts_peers=accepts_peers
+            )
             clients.install(app)
             self._drains.append(clients.drain)
             from consensual.etcd import EtcdApi  # noqa: PLC0415 - not before it is needed
 
             if EtcdApi.is_possible(self._node):
                 self.etcd = etcd = EtcdApi(self._node, self._access, unread=limits)
+                etcd.accepts_peers = accepts_peers
                 etcd.install(app)
                 self._drains.append(etcd.drain)
-            Rest(self._node, self._access, unread=limits, etcd=self.etcd).install(app)
-        app.on_cleanup.append(self._close_sender)
+            rest = Rest(
+                self._node, self._access, unread=limits, etcd=self.etcd, accepts_peers=accepts_peers
+            )
+            rest.install(app)
+        if accepts_peers:
+            app.on_cleanup.append(self._close_sender)
 
     async def _close_sender(self, _: Any) -> None:
         if isinstance(self._node, raft.Node) and isinstance(self._node.sender, Sender):
@@ -192,10 +215,16 @@ class Receiver(_Receiver):
         """Start listening. If another process uses the address, wait up to 35 s until it is free.
 
         Raises `RuntimeError` if the receiver is running already, and `OSError` if the address stays
-        in use, or is used by this process.
+        in use, or is used by this process. Raises `InvalidParameters` if `accepts_peers` is False
+        and `port` is missing.
         """
         if self.is_running:
             raise RuntimeError(f'the receiver of {self._node.url} is already running')
+        if not self._has_port:
+            raise InvalidParameters(
+                f'{self._node.url} is the address of the transport: with accepts_peers=False, pass '
+                'the host and port for clients and operators'
+            )
         self._own_app = app = web.Application()
         self.install(app)
         # Repeated requests (see `fast_path`) skip the middlewares below, which are per connection.
@@ -299,6 +328,19 @@ class Receiver(_Receiver):
         await self.stop()
 
 
+def _check_client_port(node: Endpoint, peer_token: Tokens) -> None:
+    """Raise `InvalidParameters` for what makes no sense with `accepts_peers=False`."""
+    if not isinstance(node, raft.Node):
+        raise InvalidParameters(
+            f'with accepts_peers=False, the port would serve nothing for {node!r}: pass a Node'
+        )
+    if peer_token is not None:
+        raise InvalidParameters(
+            'with accepts_peers=False, peer_token protects nothing: remove it. The transport '
+            'itself has to authenticate its peers'
+        )
+
+
 def _context_of(tls: ssl.SSLContext | TLS | None, *, has_grpc: bool) -> AnyContext:
     def prepare(context: ssl.SSLContext) -> ssl.SSLContext:
         if has_grpc:  # its clients require ALPN
@@ -388,6 +430,31 @@ server_logger = getLogger('consensual.http.server')
 
 server_logger.addFilter(_hide_malformed_request)
 server_logger.addFilter(partial(copy_to, 'aiohttp.server'))  # where applications of 0.5 listen
+
+
+def make_client_port(
+    node: Node, bind: str, *, tls: TLS | None, client_token: Tokens, operator_token: Tokens
+) -> Receiver:
+    """Return the port for clients and operators of a `Cluster` with another transport, unstarted.
+
+    Raises the errors of `Receiver`.
+    """
+    host, port = host_and_port('bind', bind)
+    try:
+        return Receiver(
+            node,
+            host=host,
+            port=port,
+            ssl=tls,
+            client_token=client_token,
+            operator_token=operator_token,
+            accepts_peers=False,
+        )
+    except InsecureAddress as error:
+        raise InsecureAddress(
+            f'anyone who can reach {bind} could control this node: pass a secret as '
+            'client_token=…, or bind to 127.0.0.1'
+        ) from error
 
 
 def assemble(

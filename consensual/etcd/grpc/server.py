@@ -19,7 +19,7 @@ from consensual._net.budgets import TINY, RequestMemory
 from consensual._net.limits import CLOSE_DELAY, SEND_TIMEOUT
 from consensual._net.messages import BODY_TIMEOUT, drop_tracebacks
 from consensual.etcd import EtcdApi
-from consensual.etcd.api import LOGIN, LOGIN_LIMIT, PATIENCE
+from consensual.etcd.api import LOGIN, LOGIN_LIMIT, MEMBER_LISTS, PATIENCE
 from consensual.etcd.counters import MethodCounters
 from consensual.etcd.errors import (
     INTERNAL,
@@ -36,6 +36,7 @@ from consensual.etcd.grpc.http2 import LOGGERS, STREAM_WINDOW
 from consensual.etcd.grpc.messages import METHODS, Method
 from consensual.etcd.grpc.services import Members, renew_leases
 from consensual.etcd.large_responses import LargeResponse
+from consensual.etcd.responses import hide_client_urls
 from consensual.etcd.streams import MESSAGE_LIMIT, Stream
 from consensual.machines.parameters import REQUEST_LIMIT
 from consensual.raft.errors import ConsensualError, Overloaded
@@ -219,7 +220,7 @@ class GrpcServer:
             raise error_of(Overloaded('too many calls are open on this node: use another one'))
         self._started += 1
         call.task = create_task(
-            self._serve(call, method, path, limit, token, requires_leader=requires_leader)
+            self._serve(call, method, path, limit, token, headers, requires_leader=requires_leader)
         )
         self._tasks.add(call.task)
         call.task.add_done_callback(self._tasks.discard)
@@ -261,6 +262,7 @@ class GrpcServer:
         path: str,
         limit: int,
         token: str | None,
+        headers: dict[bytes, bytes],
         *,
         requires_leader: bool,
     ) -> None:
@@ -281,6 +283,8 @@ class GrpcServer:
                     if path not in PUBLIC:  # without a token, nobody may take the memory of clients
                         await _claim_memory(call, limit, memory)
                     fields = await function(await self._read(call, method, limit))
+                if not self._api.accepts_peers and path in MEMBER_LISTS:
+                    hide_client_urls(fields, self._node, *_target_of(headers))
                 self._send(call, await self._encode(method, fields))
         except CancelledError:
             pass  # the task would keep the traceback, which refers to it: work for the collector
@@ -359,6 +363,12 @@ class GrpcServer:
     def _decode(self, method: Method, data: bytes) -> dict[str, Any]:
         self._api.counters.received_bytes += len(data)
         return messages.decode(method.request, data)
+
+
+def _target_of(headers: dict[bytes, bytes]) -> tuple[str, str]:
+    """Return the scheme and the authority to which a client has sent a call."""
+    scheme = 'https' if headers.get(b':scheme') == b'https' else 'http'
+    return scheme, headers.get(b':authority', b'').decode('latin-1')
 
 
 def _patience_of(call: Call) -> float:

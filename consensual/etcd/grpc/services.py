@@ -60,7 +60,7 @@ class Members:
     async def list(self, value: Any) -> dict[str, Any]:
         """Return the response to `MemberList`. A member without a known port keeps its URL."""
         fields = await self._api.calls['/cluster/member/list'](value)
-        if self._api.grpc_port is None:
+        if self._api.grpc_port is None or not self._api.accepts_peers:
             return fields
         urls = [URL(member['peerURLs'][0]) for member in fields['members']]
         if (

@@ -172,6 +172,7 @@ class ClientServer:
     access: checks each connection before anything is read from it.
     unread: counts the responses that clients have not read yet. All routes share it.
     clock: measures how long requests block the event loop, in seconds.
+    accepts_peers: False if the URLs of the members belong to another transport; see `Receiver`.
     """
 
     def __init__(
@@ -181,8 +182,10 @@ class ClientServer:
         *,
         unread: RouteLimits | None = None,
         clock: Callable[[], float] = perf_counter,
+        accepts_peers: bool = True,
     ) -> None:
         self._node = node
+        self._make_client = _Client if accepts_peers else _StayingClient
         self._access = access
         self._limits = RouteLimits() if unread is None else unread
         self._budget = QueryBudget(clock)
@@ -236,7 +239,7 @@ class ClientServer:
         """
         if self._watch_task is None:
             self._watch_task = get_running_loop().create_task(self._watch())
-        client = _Client(self._node, self._limits, self._budget, self._inboxes)
+        client = self._make_client(self._node, self._limits, self._budget, self._inboxes)
         self._clients[client] = None
         try:
             return await carry(client.connection)
@@ -706,6 +709,17 @@ class _Client:
             task.cancel()
             self._size -= self._in_flight.pop(number)[1]
             self._release(number)
+
+
+class _StayingClient(_Client):
+    """A client of a port beside another transport. It must not connect to the leader's URL."""
+
+    @property
+    def _leader(self) -> str:
+        # The client has to know that there is a leader, or it would look for another node. But no
+        # release of `Client` connects to a leader whose scheme differs from that of its node.
+        leader = self._sessions.leader
+        return f'peer+{leader}' if leader else ''
 
 
 def _memory_of(request: _Call) -> int:

@@ -123,9 +123,14 @@ VALUE_LIMIT = 2000
 
 
 class Dashboard:
-    """Handles the requests of the dashboard of one node."""
+    """Handles the requests of the dashboard of one node.
 
-    def __init__(self, node: 'raft.Node', access: Access) -> None:
+    accepts_peers: False if the URLs of the members belong to another transport. The commands that
+        the page offers then go to the page's own address.
+    """
+
+    def __init__(self, node: 'raft.Node', access: Access, *, accepts_peers: bool = True) -> None:
+        self._accepts_peers = accepts_peers
         self._node = node
         self._access = access
         self._view = ClusterView(node)
@@ -182,6 +187,7 @@ class Dashboard:
         state['metrics'] = [each for each in published if isinstance(each, Metric)]
         state['tables'] = [each for each in published if isinstance(each, Table) and each.rows]
         state['needs_token'] = self._access.needs_token
+        state['accepts_peers'] = self._accepts_peers
         return _respond(state)
 
     async def keys(self, request: web.Request) -> web.StreamResponse:

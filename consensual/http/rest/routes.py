@@ -13,6 +13,7 @@ from aiohttp import web
 from msgspec import Raw
 from msgspec.json import encode
 from msgspec.structs import asdict
+from yarl import URL
 
 from consensual import raft
 from consensual._host.logs import describe_error
@@ -53,7 +54,7 @@ from consensual.raft.errors import (
 )
 from consensual.raft.handlers import declared_in, offered_commands
 from consensual.raft.offered_names import suggest
-from consensual.raft.validation import VERIFICATION_TIMEOUT, is_among
+from consensual.raft.validation import VERIFICATION_TIMEOUT, id_of, is_among
 
 if TYPE_CHECKING:
     from consensual.etcd import EtcdApi
@@ -75,6 +76,8 @@ class Rest:
     streams: the event streams of `GET /events`; None creates them with default settings.
     unread: the limits that all routes of the node share, such as that of unread responses.
     etcd: the node's etcd API, if it has one. `/health` and `/metrics` then serve etcd's tools, too.
+    accepts_peers: False if the URLs of the members belong to another transport. The command line
+        and the dashboard then send nothing to these URLs; see `Receiver`.
 
     Use it as `Rest(node, access).install(app)`. See docs/reference/rest.md for the routes.
     """
@@ -87,6 +90,7 @@ class Rest:
         streams: EventStreams | None = None,
         unread: RouteLimits | None = None,
         etcd: 'EtcdApi | None' = None,
+        accepts_peers: bool = True,
     ) -> None:
         from consensual.http.dashboard import Dashboard  # noqa: PLC0415 - not before it is needed
 
@@ -95,7 +99,8 @@ class Rest:
         self._streams = EventStreams(node) if streams is None else streams
         self._limits = RouteLimits() if unread is None else unread
         self._backups = Backups(node)
-        self._dashboard = Dashboard(node, self._access)
+        self._dashboard = Dashboard(node, self._access, accepts_peers=accepts_peers)
+        self._accepts_peers = accepts_peers
         self._etcd = etcd
         self._prometheus = _prometheus_collector(node, etcd)
 
@@ -240,8 +245,28 @@ class Rest:
         return _health_response(error, health='false' if reason else 'true', reason=reason)
 
     async def status(self, _: web.Request) -> web.StreamResponse:
-        """Return the fields of the `NodeStatus`, and the node's `problems`."""
-        return json_response(asdict(self._node.status) | {'problems': self._node.problems()})
+        """Return the fields of the `NodeStatus`, and the node's `problems`.
+
+        Beside another transport, nobody can ask the members at their URLs. There, `?members=true`
+        adds the status of each member, as this node gets it over the transport.
+        """
+        if self._accepts_peers:
+            return json_response(self._own_status())
+        request = _  # the name of the parameter is that of earlier releases
+        if not bool_parameter(request, 'members'):
+            return json_response(self._own_status() | {'accepts_peers': False})
+        reports = {}
+        # The other half is for the response: a silent member must not fail the whole request.
+        timeout = timeout_of(request, CALL_TIMEOUT, ATTACH_LIMIT) / 2
+        if self._node.status.role != 'detached':  # the call would start a stopped node
+            reports = await self._node.operations.report_members(timeout=timeout)
+        own = self._own_status()
+        members = {id_of(url): _relayed_status(url, it, own['id']) for url, it in reports.items()}
+        members[own['id']] = members.get(own['id'], {}) | own | {'via': own['id']}
+        return json_response(own | {'accepts_peers': False, 'members': [*members.values()]})
+
+    def _own_status(self) -> dict[str, Any]:
+        return asdict(self._node.status) | {'problems': self._node.problems()}
 
     async def application(self, _: web.Request) -> web.StreamResponse:
         """Return the `Overview`."""
@@ -440,6 +465,23 @@ class Rest:
                 size += len(piece)
                 await sleep(0)
         return self._limits.send_json(request, encode_body(), size)
+
+
+def _relayed_status(url: URL, report: 'raft.MemberReport', via: str) -> dict[str, Any]:
+    """Return a member's report as its own `GET /status` would, or else its URL and the error.
+
+    via: the id of the node that has asked the member.
+    """
+    if report.error:
+        return {'url': url, 'error': f'{via} has asked {id_of(url)}: {report.error}', 'via': via}
+    differing = (report.verification or {}).get('differing', ())  # `report.status` never has them
+    return report.status | {
+        'differing': differing,
+        'problems': report.problems,
+        'program': report.program,
+        'is_held': report.is_held,
+        'via': via,
+    }
 
 
 def why_not_ready(node: 'raft.Node') -> str | None:

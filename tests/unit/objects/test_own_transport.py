@@ -97,9 +97,10 @@ def test_host_and_port_name_the_file_of_a_blocking_cluster(tmp_path: Path) -> No
         ('receiver', None, 'both'),
         ('sender', Sender, 'not its class'),
         ('receiver', object(), 'such as its class'),
+        ('bind', 'x', 'bind must be HOST:PORT'),
         *(
             (name, 'x', f'ignore {name}:')
-            for name in ('token', 'client_token', 'operator_token', 'tls', 'bind')
+            for name in ('token', 'client_token', 'operator_token', 'tls')
         ),
     ],
 )

@@ -62,7 +62,7 @@ function draw(state) {
     note: noteOf(member),
   }));
   ring.draw({ nodes });
-  members.draw(nodes, state.url);
+  members.draw(nodes, (url) => portOf(url, state), portOf(state.url, state));
   drawReplicas(byId('replicas'), replicas);
   drawPlots(state.points);
   drawProblems(state.problems);
@@ -70,6 +70,13 @@ function draw(state) {
   drawApplication(state.application);
   parts.draw(state.metrics, state.tables);
   keys.draw(state.has_keys);
+}
+
+// The URL at which the command line reaches a member, or null if that is not known. Beside another
+// transport, the URL of a member must get no request, and only the port of this page is known.
+function portOf(url, state) {
+  if (state.accepts_peers) return url;
+  return url.replace(/\/$/, '') === state.url.replace(/\/$/, '') ? location.origin : null;
 }
 
 function tooltipOf({ url, error, role, term }) {

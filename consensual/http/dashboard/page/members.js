@@ -9,8 +9,9 @@ export class Members {
     this.cards = new Map();
   }
 
+  // portOf: returns the URL at which a member takes commands, or null.
   // server: the URL of the node that serves the dashboard. Commands are sent to it, as others may be down.
-  draw(nodes, server) {
+  draw(nodes, portOf, server) {
     for (const [name, card] of this.cards) {
       if (nodes.some((node) => node.name === name)) continue;
       card.element.remove();
@@ -18,7 +19,7 @@ export class Members {
     }
     for (const node of nodes) {
       if (!this.cards.has(node.name)) {
-        this.cards.set(node.name, new Card(node, server));
+        this.cards.set(node.name, new Card(node, portOf(node.url), server));
         this.list.append(this.cards.get(node.name).element);
       }
       this.cards.get(node.name).draw(node);
@@ -35,7 +36,7 @@ export class Members {
 }
 
 class Card {
-  constructor(node, server) {
+  constructor(node, port, server) {
     this.element = add('li', document.createDocumentFragment());
     this.element.dataset.node = node.name;
     this.title = add('h3', this.element);
@@ -54,10 +55,10 @@ class Card {
     const [url, through] = [quote(node.url), quote(server)];
     for (const [text, command] of [
       ['Make it the leader', `consensual transfer ${url} --node ${through}`],
-      ['Compact its log', `consensual snapshot --node ${url}`],
+      ['Compact its log', port && `consensual snapshot --node ${quote(port)}`],
       ['Remove it from the cluster', `consensual detach ${url} --node ${through}`],
     ]) {
-      this.commands.append(commandLine(text, command));
+      if (command) this.commands.append(commandLine(text, command));
     }
   }
 

@@ -1,0 +1,66 @@
+"""The command line operates a cluster on another transport through one port."""
+
+import json
+
+import pytest
+
+from consensual.testing.free_ports import free_url
+from tests.unit.cli.served_cluster import Output, cluster_served, consensual
+from tests.unit.http.other_transport import application, cluster_with_a_port
+
+pytestmark = pytest.mark.asyncio
+
+URLS = ['bus://a', 'bus://b', 'bus://c']
+CHANGES = ['attach', 'detach', 'promote', 'demote', 'transfer']
+
+
+async def test_status_sends_nothing_to_the_url_of_a_member(capsys: Output) -> None:
+    requests: list[str] = []
+    async with (
+        application(requests) as leader,
+        cluster_with_a_port([leader, str(free_url())]) as cluster,
+    ):
+        assert await consensual('status', '--wait', 2, '--json', '--node', cluster.port) == 0
+    shown = json.loads(capsys.readouterr().out)
+    assert [member['role'] for member in shown['members']] == ['leader', 'follower']
+    assert (shown['application'] is not None, requests) == (True, [])
+
+
+async def test_status_says_who_does_not_reach_a_member_and_why(capsys: Output) -> None:
+    async with cluster_with_a_port(URLS) as cluster:
+        await cluster.nodes[2].stop()
+        assert await consensual('status', '--check', '--node', cluster.port) == 1
+    shown = capsys.readouterr().out
+    assert 'b has asked c: no reply (the node at bus://c is stopped)' in shown
+    assert 'does not respond to b.' in shown
+
+
+async def test_keys_are_written_and_read_through_the_port(capsys: Output) -> None:
+    async with cluster_with_a_port(URLS) as cluster:
+        assert await consensual('kv', 'put', 'colour', '"red"', '--node', cluster.port) == 0
+        assert await consensual('kv', 'get', 'colour', '--node', cluster.port) == 0
+    assert 'red' in capsys.readouterr().out
+
+
+@pytest.mark.parametrize('scheme', ['bus', 'http'])
+async def test_member_is_named_by_the_url_of_its_transport(scheme: str) -> None:
+    urls = [f'{scheme}://127.0.0.1:{number}/api' for number in (1, 2, 3)]
+    async with cluster_with_a_port(urls) as cluster:
+        assert await consensual('detach', urls[2], '--node', cluster.port) == 0
+        assert len(cluster.nodes[1].status.voters) == 2
+
+
+@pytest.mark.parametrize('change', CHANGES)
+async def test_scheme_that_no_member_has_is_refused(change: str, capsys: Output) -> None:
+    async with cluster_with_a_port(URLS) as cluster:
+        assert await consensual(change, 'buss://c', '--node', cluster.port) == 2
+    assert 'such as bus://a' in capsys.readouterr().err
+
+
+@pytest.mark.parametrize('url', ['htp://{}', 'http://{}/path'])
+@pytest.mark.parametrize('change', CHANGES)
+async def test_http_cluster_refuses_other_urls(change: str, url: str, capsys: Output) -> None:
+    async with cluster_served(2) as (a, b):
+        assert await consensual(change, url.format(b.url.authority), '--node', a.url) == 2
+        assert len(a.status.voters) == 2
+    assert 'use http://HOST:PORT' in capsys.readouterr().err
