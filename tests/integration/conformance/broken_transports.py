@@ -186,6 +186,40 @@ class SendsOneAtATimeToEachNode(CorrectSender):
             return await super().carry(kind, message, url)
 
 
+class SharesAPool(CorrectSender):
+    """Like `asyncio.to_thread` around a blocking call with a timeout, on a host with many cores."""
+
+    def __init__(self, urls: Collection[URL], nodes: Mapping[str, Endpoint]) -> None:
+        super().__init__(urls, nodes)
+        self.pools: dict[URL | None, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(32))
+
+    def pool_for(self, _url: URL) -> asyncio.Semaphore:
+        return self.pools[None]
+
+    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
+        try:
+            async with self.pool_for(url), asyncio.timeout(5):
+                return await super().carry(kind, message, url)
+        except TimeoutError as error:
+            raise ReceiverUnavailable('timed out') from error
+
+
+class HasAPoolForEachPeer(SharesAPool):
+    """Obeys all rules."""
+
+    def pool_for(self, url: URL) -> asyncio.Semaphore:
+        return self.pools[url]
+
+
+class RefusesCallsBeyondItsPool(HasAPoolForEachPeer):
+    """Does not hold up other peers either, although calls to a silent one end early."""
+
+    async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
+        if self.pool_for(url).locked():
+            raise ReceiverUnavailable('too many calls are open')
+        return await super().carry(kind, message, url)
+
+
 class IgnoresCancellation(CorrectSender):
     async def carry(self, kind: MessageKind, message: Any, url: URL) -> Any:
         sending = asyncio.ensure_future(super().carry(kind, message, url))

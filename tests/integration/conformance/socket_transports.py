@@ -431,7 +431,7 @@ MISTAKES: list[tuple[Any, str, str]] = [
         'cancelled_send_does_not_affect_later_ones',
         'a cancelled send must end with CancelledError',
     ),
-    (AnswersInOrder, 'unanswered_sends_do_not_delay_others', 'timeout'),
+    (AnswersInOrder, 'unanswered_sends_do_not_delay_others', 'timeout.* one message after another'),
     (
         KeepsOldConnections,
         'stopped_receiver_accepts_no_messages',

@@ -163,6 +163,7 @@ BROKEN_TRANSPORTS: list[tuple[Any, str]] = [
     (transports.ReadsLateReplies, 'cancelled_send_does_not_affect_later_ones'),
     (transports.SendsOneAtATime, 'unanswered_sends_do_not_delay_others'),
     (transports.SendsOneAtATimeToEachNode, 'unanswered_sends_do_not_delay_others'),
+    (transports.SharesAPool, 'silent_peer_does_not_delay_messages_to_others'),
     (posting(transports.SwapsKinds), 'posted_message_gets_its_reply'),
     (posting(transports.MixesUpReplies), 'posted_message_gets_its_reply'),
     (posting(transports.RefusesMoreThanOneMegabyte), 'large_posted_message_gets_its_reply'),
@@ -193,6 +194,19 @@ async def test_broken_transport_fails_the_test_of_its_rule(mutant: Any, rule: st
     """The failure has a message, which tells the author of a transport what is wrong."""
     with pytest.raises(AssertionError, match=r'\w'):
         await getattr(TransportSuite(mutant), f'test_{rule}')()
+
+
+@pytest.mark.parametrize('sender', [transports.SharesAPool, transports.SendsOneAtATime])
+async def test_failure_says_that_a_silent_peer_has_held_up_the_others(sender: Any) -> None:
+    with pytest.raises(AssertionError, match='each peer its own threads'):
+        await TransportSuite(sender).test_silent_peer_does_not_delay_messages_to_others()
+
+
+@pytest.mark.parametrize(
+    'sender', [transports.HasAPoolForEachPeer, transports.RefusesCallsBeyondItsPool]
+)
+async def test_sender_may_limit_and_time_out_its_calls_to_each_peer(sender: Any) -> None:
+    await TransportSuite(sender).test_silent_peer_does_not_delay_messages_to_others()
 
 
 async def test_suite_does_not_wait_for_ever_until_a_sender_is_released() -> None:

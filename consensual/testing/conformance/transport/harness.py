@@ -31,6 +31,11 @@ LARGEST_MESSAGE: dict[str, Any] = {
 }
 """As large as the largest message that forwards commands from a follower to the leader."""
 
+SHARED_RESOURCES = (
+    'The message was held up by calls to another peer, which is silent. So one silent node would '
+    'stop the cluster. Give each peer its own threads and connections, or do not limit their number'
+)
+
 
 class Hooks(Protocol):
     """The attributes and methods that a subclass of `TransportConformance` may define."""
@@ -86,6 +91,7 @@ class FakeNode:
 
     respond: called with each message. A test may replace it at any time.
     arrived: the kind and content of each message, in the order of arrival.
+    unanswered: how many of these messages still wait for their replies.
     wrong_loops: how many times `receive` was called on another event loop than the test's.
     """
 
@@ -93,6 +99,7 @@ class FakeNode:
         self.url = url
         self.respond = respond
         self.arrived: list[tuple[MessageKind, Any]] = []
+        self.unanswered = 0
         self.wrong_loops = 0
         self._loop = get_running_loop_or_none()  # None if it is made outside of an event loop
 
@@ -102,7 +109,11 @@ class FakeNode:
             self.wrong_loops += 1
             raise WrongLoop(f'{self.url} runs on another event loop')
         self.arrived.append((kind, message))
-        return await self.respond(message)
+        self.unanswered += 1
+        try:
+            return await self.respond(message)
+        finally:
+            self.unanswered -= 1
 
     def connection_lost(self, url: URL) -> None:
         """Do nothing: reports of lost connections are optional, so the suite ignores them."""
@@ -236,12 +247,28 @@ class TransportUnderTest:
         """Send a message and return the reply; fail if `Sender.send` raises."""
         try:
             return await self.attempt(sender, name, message, kind)
-        except AssertionError:  # a check has failed already, for example after a timeout
+        except AssertionError as error:  # a check has failed already, for example after a timeout
+            if cause := self._explain_wait(name, message):
+                raise AssertionError(f'{error}{cause}') from None
             raise
         except Exception as error:
             raise AssertionError(
                 f'send of {message!r:.80} to a running receiver raised {error!r:.200}'
+                + self._explain_wait(name, message)
             ) from error
+
+    def _explain_wait(self, name: str, message: Any) -> str:
+        """Return further sentences for a failure, if the message was stuck behind earlier ones."""
+        if any(arrived == message for node in self._fake_nodes for _, arrived in node.arrived):
+            return ''
+        busy = [node.url for node in self._fake_nodes if node.unanswered]
+        if self.url(name) in busy:
+            return (
+                '. The message did not reach the node while an earlier one waited for its reply. '
+                'If the receiver handles one message after another, start a task for each. If the '
+                'sender waits for a reply before it sends the next message, let it send at once'
+            )
+        return f'. {SHARED_RESOURCES}' if busy else ''
 
     async def check_fails(
         self,

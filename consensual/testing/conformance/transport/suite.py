@@ -16,6 +16,7 @@ from consensual.raft.interfaces import Endpoint, MessageKind, Receiver, Sender
 from consensual.testing.conformance.transport.connections import ConnectionConformance
 from consensual.testing.conformance.transport.direct_sender import DirectSenderConformance
 from consensual.testing.conformance.transport.harness import (
+    SHARED_RESOURCES,
     FakeNode,
     RealNode,
     TransportUnderTest,
@@ -38,6 +39,9 @@ MESSAGES: tuple[dict[str, Any], ...] = (
     {'many': [{'term': number, 'payload': ['command', number]} for number in range(1000)]},
 )
 """Valid messages, with values that are easily damaged by wrong encodings."""
+
+SILENT_CALLS = 50
+"""The calls that a leader keeps open to a silent peer: a heartbeat's, for 9 election timeouts."""
 
 
 class TransportConformance(ConnectionConformance, DirectSenderConformance):
@@ -386,6 +390,46 @@ class TransportConformance(ConnectionConformance, DirectSenderConformance):
                     assert reply == {'number': number}, (
                         f'a send next to pending ones got the reply {reply!r:.80}'
                     )
+            finally:
+                test_ended.set()
+                for sending in pending:
+                    sending.cancel()
+                await asyncio.gather(*pending, return_exceptions=True)
+
+    async def test_silent_peer_does_not_delay_messages_to_others(self) -> None:
+        """A message to a healthy peer does not wait until calls to a silent one have timed out.
+
+        Such a sender has a pool of threads or connections for all peers, as `asyncio.to_thread`
+        has. The test judges by the order of events, and not by how long the message takes.
+        """
+        test_ended = asyncio.Event()
+        has_arrived = asyncio.Event()
+        has_given_up = asyncio.Event()
+        pending: list[asyncio.Future[Any]] = []
+
+        async def stay_silent(message: Any) -> Any:
+            # Only calls that have arrived count: a sender may refuse the others at once.
+            pending[message['silent']].add_done_callback(lambda _: has_given_up.set())
+            has_arrived.set()
+            await test_ended.wait()
+            return message
+
+        async def respond(_: Any) -> Any:
+            return {'was_held_up': has_given_up.is_set()}
+
+        async with TransportUnderTest(self) as transport:
+            await transport.running_receiver('silent', stay_silent)
+            await transport.running_receiver('a', respond)
+            sender = await transport.sender('silent', 'a')
+            url = transport.url('silent')
+            for number in range(SILENT_CALLS):
+                message = {'silent': number}
+                call = sender.send(kind=MessageKind.APPEND_ENTRIES, message=message, url=url)
+                pending.append(asyncio.ensure_future(call))
+            try:
+                await transport.in_time(has_arrived.wait(), 'the arrival of a message')
+                reply = await transport.send(sender, 'a', {'to': 'the healthy peer'})
+                assert not reply['was_held_up'], SHARED_RESOURCES
             finally:
                 test_ended.set()
                 for sending in pending:
