@@ -5,7 +5,7 @@ The encoder alone leaves out some fields, and sets have another order in each pr
 
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import fields, is_dataclass
-from datetime import date, timedelta
+from datetime import timedelta
 from decimal import Decimal
 from functools import cache
 from types import MemberDescriptorType
@@ -15,6 +15,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
+from consensual.objects.codec.frozen_time import Real
 from consensual.objects.codec.inspection import (
     annotation_of,
     attributes_of,
@@ -32,7 +33,7 @@ MayAdd = Callable[[type, str], bool]
 SCALARS = frozenset({type(None), bool, int, float, str})
 """Types whose values JSON represents as they are, and that cannot be changed."""
 
-CONSTANTS = SCALARS | {bytes, Decimal, UUID, date, timedelta, msgspec.UnsetType}
+CONSTANTS = SCALARS | {bytes, Decimal, UUID, Real.date, timedelta, msgspec.UnsetType}
 """Types whose values cannot be changed. Equal values of the same type behave in the same way."""
 
 _COLLECTIONS = frozenset({list, tuple, set, frozenset})

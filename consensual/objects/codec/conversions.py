@@ -5,7 +5,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Hashable
 from copy import deepcopy
 from dataclasses import KW_ONLY, dataclass
-from datetime import datetime, time
+from datetime import time
 from functools import cache, partial
 from pathlib import PurePath
 from typing import Any, Generic, TypeVar, get_args, get_origin
@@ -14,6 +14,7 @@ from consensual.objects.codec import models
 from consensual.objects.codec.canonical import CONSTANTS
 from consensual.objects.codec.defaults import is_pure
 from consensual.objects.codec.forms import Form
+from consensual.objects.codec.frozen_time import Real
 from consensual.objects.codec.inspection import qualified_name
 
 T = TypeVar('T')
@@ -45,7 +46,7 @@ class Conversion(Generic[T]):
 
 FindConversion = Callable[[Any], Conversion[Any] | None]
 
-_BUILT_IN = CONSTANTS | {list, dict, set, frozenset, tuple, object, datetime, time}
+_BUILT_IN = CONSTANTS | {list, dict, set, frozenset, tuple, object, Real.datetime, time}
 
 _registered: dict[type | str, Conversion[Any] | FindConversion] = {}
 _in_use: dict[type, Conversion[Any]] = {}

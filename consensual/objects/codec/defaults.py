@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from copy import deepcopy
 from dataclasses import MISSING, is_dataclass
 from dataclasses import fields as dataclass_fields
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import partial
@@ -22,9 +22,11 @@ from uuid import UUID
 
 import msgspec
 
+from consensual.objects.codec.frozen_time import Real
 from consensual.objects.codec.inspection import qualified_name
 
-_SCALARS = bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta, timezone
+_TIMES = Real.date, Real.datetime, time, timedelta, timezone
+_SCALARS = bool, int, float, str, bytes, Decimal, UUID, *_TIMES
 _CONTAINERS = list, dict, set, frozenset, tuple, bytearray
 _FUNCTIONS = abs, enumerate, len, map, max, min, range, reversed, round, sorted, sum, zip, deepcopy
 _CLASSES = deque, Counter, OrderedDict, defaultdict

@@ -7,7 +7,7 @@ see `comparison`. In any other case, the copy is made and compared.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from datetime import date, datetime, time, timedelta
+from datetime import time, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import chain
@@ -28,6 +28,7 @@ from consensual.objects.codec.conversions import dump_of
 from consensual.objects.codec.converted import Converted, Model
 from consensual.objects.codec.fields import Field, OddDefault
 from consensual.objects.codec.forms import Form
+from consensual.objects.codec.frozen_time import Real
 from consensual.objects.codec.inspection import ORIGIN, slots_of
 from consensual.objects.codec.records import (
     AttrsRecord,
@@ -47,8 +48,8 @@ _LEAVES: dict[type, type] = {
     inspect.BytesType: bytes,
     inspect.DecimalType: Decimal,
     inspect.UUIDType: UUID,
-    inspect.DateTimeType: datetime,
-    inspect.DateType: date,
+    inspect.DateTimeType: Real.datetime,
+    inspect.DateType: Real.date,
     inspect.TimeType: time,
     inspect.TimeDeltaType: timedelta,
 }

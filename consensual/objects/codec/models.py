@@ -6,7 +6,6 @@ and no node can get another result from them.
 
 import sys
 from collections.abc import Iterator
-from datetime import date, datetime
 from inspect import get_annotations, ismemberdescriptor
 from ipaddress import (
     IPv4Address,
@@ -22,6 +21,7 @@ import msgspec
 from msgspec import UNSET
 
 from consensual.objects.codec.defaults import factory_of_model_field
+from consensual.objects.codec.frozen_time import STAND_INS, Real
 from consensual.objects.codec.inspection import (
     ORIGIN,
     caches_of,
@@ -36,8 +36,12 @@ _STAND_INS: dict[str, Any] = {
     'pydantic.networks.IPvAnyAddress': IPv4Address | IPv6Address,
     'pydantic.networks.IPvAnyInterface': IPv4Interface | IPv6Interface,
     'pydantic.networks.IPvAnyNetwork': IPv4Network | IPv6Network,
-    **{f'pydantic.types.{kind}Datetime': datetime for kind in ('Aware', 'Naive', 'Past', 'Future')},
-    **{f'pydantic.types.{kind}Date': date for kind in ('Past', 'Future')},
+    **{
+        f'pydantic.types.{kind}Datetime': Real.datetime
+        for kind in ('Aware', 'Naive', 'Past', 'Future')
+    },
+    **{f'pydantic.types.{kind}Date': Real.date for kind in ('Past', 'Future')},
+    **STAND_INS,
 }
 """Classes that have no objects, and only name a check. Each with the type of its values."""
 
@@ -51,7 +55,7 @@ _generic_models: list[Any] = []
 
 
 def find_stand_in(annotation: Any) -> Any:
-    """Return the type for which an annotation of Pydantic stands; None for any other annotation."""
+    """Return the type for which a class of Pydantic or freezegun stands; otherwise None."""
     if isinstance(annotation, type):
         return _STAND_INS.get(qualified_name(annotation))
     if type(annotation).__name__ != 'PydanticRecursiveRef':

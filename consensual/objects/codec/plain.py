@@ -13,7 +13,7 @@ The source has only names of fields that are identifiers, and never a value.
 """
 
 from collections.abc import Callable, Hashable
-from datetime import UTC, date, datetime, time
+from datetime import UTC, time
 from decimal import Decimal
 from keyword import iskeyword
 from math import isfinite
@@ -25,6 +25,7 @@ from msgspec import inspect
 from consensual.objects.codec.canonical import class_defaults_of
 from consensual.objects.codec.containers import Collection, Items, Json, Mapping, Tuple
 from consensual.objects.codec.forms import Form
+from consensual.objects.codec.frozen_time import Real
 from consensual.objects.codec.records import AttrsRecord, DictRecord, Record
 from consensual.objects.codec.scalars import Choice, Leaf
 from consensual.objects.codec.unions import Union
@@ -84,7 +85,7 @@ class _Source:
     def __init__(self, leaf_tests: dict[type, str]) -> None:
         self._leaf_tests = leaf_tests
         self.functions: list[str] = []
-        known = Decimal, UUID, date, datetime, time, isfinite, _is_json
+        known = Decimal, UUID, Real.date, Real.datetime, time, isfinite, _is_json
         self.names: dict[str, Any] = {'UTC': UTC} | {each.__name__: each for each in known}
         self._defined: dict[Form, str] = {}
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Hashable
 from contextlib import suppress
-from datetime import UTC, date, datetime, time, timezone
+from datetime import UTC, datetime, time, timezone
 from decimal import Decimal
 from enum import Enum
 from math import isfinite
@@ -25,6 +25,7 @@ from consensual.objects.codec.forms import (
     encode,
     special_number,
 )
+from consensual.objects.codec.frozen_time import Real, type_info
 from consensual.objects.codec.inspection import LIMITS
 from consensual.objects.codec.rules import Rules
 
@@ -40,7 +41,7 @@ BASIC: dict[type, type] = {
 
 _ALWAYS_EXACT: dict[type, type] = {
     inspect.BytesType: bytes,
-    inspect.DateType: date,
+    inspect.DateType: Real.date,
     inspect.UUIDType: UUID,
 }
 
@@ -54,7 +55,7 @@ class Leaf(Form):
     """
 
     def __init__(self, annotation: Any) -> None:
-        info: Any = inspect.type_info(annotation)
+        info: Any = type_info(annotation)
         info = info.type if isinstance(info, inspect.Metadata) else info
         self.info: Any = info
         super().__init__(annotation, type(info).__name__.removesuffix('Type').lower())
@@ -198,7 +199,7 @@ class Moment(Leaf):
 
     def __init__(self, annotation: Any) -> None:
         super().__init__(annotation)
-        self.moment_class = datetime if isinstance(self.info, inspect.DateTimeType) else time
+        self.moment_class = Real.datetime if isinstance(self.info, inspect.DateTimeType) else time
 
     @property
     def is_zoned(self) -> bool:
