@@ -379,15 +379,15 @@ class Dispatcher:
                 call, f'{reason}: {connection_errors}' if connection_errors else reason
             )
         error = call.error
-        if error is None and call.session is None and self._opening_call is not None:
+        lacks_session = call.kind == 'command' and call.session is None  # only commands need one
+        if error is None and lacks_session and self._opening_call is not None:
             error = self._opening_call.error  # the call was waiting for this session
         if error is not None:
             return error
         connection = self.tracker.connection
         is_served = connection is not None and not connection.is_silent
-        is_ready = call.kind != 'command' or call.session is not None
         was_never_sent = not call.number
-        if is_served and is_ready and was_never_sent:
+        if is_served and not lacks_session and was_never_sent:
             return Overloaded(
                 f'{call.name!r} was not done: it has waited behind other calls of this client for '
                 f'{call.timeout:g} s; make fewer calls at once, or retry later'

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from hypothesis import find, settings
 
-from consensual import Client, LockLost, OutcomeUnknown, command, prepare
+from consensual import Client, LockLost, OutcomeUnknown, command, prepare, with_timeout
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import NoLeader
 from consensual.testing import (
@@ -70,6 +70,28 @@ def test_client_that_is_cut_off_fails_and_recovers(
         client.call(counter.get()).result()
     simulation.heal()
     assert client.call(client.query('get', timeout=10)).result() == 1
+
+
+@pytest.mark.parametrize('is_watch', [False, True])
+def test_read_never_gets_the_unknown_outcome_of_a_request_for_a_session(
+    simulation: Simulation, *, is_watch: bool
+) -> None:
+    """The leader stops before it has committed the session, and the client finds no other node."""
+    client = simulation.client(timeout=0.2)
+    counter = client.object(Counter)
+    client.call(counter.get()).result()
+    simulation.partition(['n1', 'c1'], ['n2', 'n3'])
+    command = client.call(with_timeout(counter.add, 30)(1))
+    simulation.run(0.1)
+    simulation['n1'].stop().result()
+    simulation.run(0.1)
+
+    async def read() -> int:
+        return await (anext(client.watch(counter.get)) if is_watch else counter.get())
+
+    with pytest.raises(NoLeader):
+        client.call(read()).result()
+    assert not command.is_done
 
 
 def test_bad_link_delays_data_but_keeps_its_order(simulation: Simulation) -> None:
