@@ -4,6 +4,7 @@ import logging
 from asyncio import CancelledError, Future, Task, create_task, get_running_loop, sleep
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from inspect import isawaitable, signature
 from typing import Annotated, Any, Generic, TypeVar
@@ -27,6 +28,9 @@ GRACE = 60.0
 Result = TypeVar('Result')
 
 logger = logging.getLogger('consensual')
+
+failure_observer = ContextVar[Callable[[BaseException], None]]('failure_observer')
+"""If set, it is called with the exception of each failed run. The simulator lists them so."""
 
 
 class LockArguments(Struct):
@@ -181,6 +185,8 @@ class JobTask(Generic[Result]):
                 return await call
         except (Exception, CancelledError) as error:
             if not self._end.is_stopping:
+                if (observe := failure_observer.get(None)) is not None:
+                    observe(error)
                 raise JobFailed(self._plan.name, error) from error
             if isinstance(error, Exception):
                 text = 'the job %r failed after it was cancelled: %s'

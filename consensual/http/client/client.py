@@ -103,7 +103,7 @@ class Client(Handle):
         self._ssl = ssl
         self._timeout = check_timeout(timeout)
         self._random = Random() if random is None else random  # noqa: S311 - no secret
-        dispatcher = Dispatcher(self._seeds, self._connect, self._timeout, self._random)
+        dispatcher = self._make_dispatcher()
         self._call_dispatcher = dispatcher
         self._next_result = ClientWatches(dispatcher).next_result
         find_overtime = partial(_find_overtime, dispatcher.tracker)
@@ -118,6 +118,9 @@ class Client(Handle):
         backend = _ClientBackend(self, dispatcher, self._timeout, self._conditions, self._make_name)
         super().__init__(backend)
         self._method_caller.methods = dispatcher.methods  # proxies add to it
+
+    def _make_dispatcher(self) -> Dispatcher:
+        return Dispatcher(self._seeds, self._connect, self._timeout, self._random)
 
     def _make_name(self) -> str:
         """Return a name for leases or a lock's owner. Not from `random`, whose seed may repeat."""

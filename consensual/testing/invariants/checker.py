@@ -36,7 +36,13 @@ from consensual.raft.sansio import (
     State,
 )
 from consensual.testing.invariants import command_invariants, raft_invariants
-from consensual.testing.invariants.fingerprint import difference, fingerprint, visible_state
+from consensual.testing.invariants.fingerprint import (
+    contrast,
+    difference,
+    fingerprint,
+    fingerprint_of_state,
+    visible_state,
+)
 from consensual.testing.invariants.records import (
     Application,
     Applied,
@@ -45,6 +51,7 @@ from consensual.testing.invariants.records import (
     Turn,
     WorldHistory,
     command_at,
+    command_text,
     configurations_of,
     first_change,
     is_run_by_built_in,
@@ -62,7 +69,7 @@ MOST_VIOLATIONS = 5
 class InvariantViolation(msgspec.Struct, frozen=True):
     """Violation of an invariant.
 
-    invariant: the name of the invariant. `docs/reference/invariants.md` lists them.
+    invariant: the name of the invariant. `docs/reference/testing.md` lists them.
     at: when the violation was detected, in seconds of virtual time.
     text: the node's name, and what happened.
     """
@@ -83,13 +90,15 @@ class InvariantChecker:
     broken: the violations, in the order in which they were detected.
     hints: notes for the error of a failed test, about behaviour that is allowed but often a
         mistake. The key is the command name or the lock that a note is about.
-    compares_states: False to compare only the results of commands, which takes about half the time.
+    compares_states: see `Simulation`.
+    handler_errors: see `Simulation`.
     """
 
     def __init__(self, now: Callable[[], float], note: Callable[[str], None]) -> None:
         self.broken: list[InvariantViolation] = []
         self.hints: dict[str, str] = {}
         self.compares_states = True
+        self.handler_errors: list[BaseException] = []
         self.world_history = WorldHistory()
         self._now = now
         self._note = note
@@ -145,7 +154,7 @@ class InvariantChecker:
         if _total(node_checker.acknowledged, keys) > _total(node_checker.applied, keys):
             self.report(
                 'acknowledged_is_applied',
-                f'{node_checker.name} reported {_command_text(key)} as applied, but has not '
+                f'{node_checker.name} reported {command_text(key)} as applied, but has not '
                 'applied it',
             )
         else:
@@ -162,7 +171,7 @@ class InvariantChecker:
             if result is not None and reported.count(result) > outcomes.count(result):
                 self.report(
                     'result_is_from_the_processor',
-                    f'{node_checker.name} reported the result {result} for {_command_text(key)}, '
+                    f'{node_checker.name} reported the result {result} for {command_text(key)}, '
                     f'but the handler returned {outcomes}',
                 )
 
@@ -203,13 +212,13 @@ class InvariantChecker:
         if times_applied > submitted:
             self.report(
                 'applied_as_often_as_submitted',
-                f'{_command_text(key)} was applied at the indexes {max(indices, key=len)}, but '
+                f'{command_text(key)} was applied at the indexes {max(indices, key=len)}, but '
                 f'submitted {submitted} times',
             )
         elif times_applied > allowed:
             self.report(
                 'refused_is_never_applied',
-                f'{_command_text(key)} was applied, although it was reported as not done: {reason}',
+                f'{command_text(key)} was applied, although it was reported as not done: {reason}',
             )
 
 
@@ -438,6 +447,18 @@ class NodeChecker:
             return 0
         return self._step + 1
 
+    def record_error(self, error: BaseException) -> None:
+        """Record that the running handler has raised. Call this before `end_to_apply`.
+
+        It is listed if it has no caller, as a timer has, and no node has run that handler before.
+        """
+        if self._applying is None or self.state is None or not self.is_watching:
+            return
+        context, _ = self._applying
+        history = self._checker.world_history.clusters[self.state.cluster_id]
+        if self._step is not None and (context.index, self._step) not in history.steps:
+            self._checker.handler_errors.append(error)
+
     def end_to_apply(
         self, outcome: object, state: object, inputs: object = '', *, has_raised: bool = False
     ) -> None:
@@ -460,10 +481,12 @@ class NodeChecker:
         )
         step = history.steps.get((context.index, (self._step or 0) - 1))
         before = step.state if step else history.state_at(context.index - 1, self.program)
-        if has_raised and before not in (None, state) and not self._checker.broken:
+        has_changed = state is not None and before not in (None, state)
+        if has_raised and has_changed and not self._checker.broken:
+            old, new = contrast(before, state)
             self._checker.hints[key[0]] = (
-                f'{_command_text(key)} raised {outcome}, but has changed the state before that, '
-                f'from {before} to {state}. Changes made before an exception are kept. So '
+                f'{command_text(key)} raised {outcome}, but has changed the state before that, '
+                f'from {old} to {new}. Changes made before an exception are kept. So '
                 'check everything first, and then change the object'
             )
         self._last_applied_at = context.index, context.time
@@ -482,31 +505,43 @@ class NodeChecker:
         if self.state is None or not self.is_watching:
             return
         history = self._checker.world_history.clusters[self.state.cluster_id]
-        own = fingerprint(state)
-        first = history.activate(self.last_applied, self.program, own)
-        if first != own and not history.is_restored_wrongly:
+        found = fingerprint_of_state(state)
+        first = history.activate(self.last_applied, self.program, found)
+        if first != found and not history.is_restored_wrongly:
+            own, other = contrast(found, first)
             self._checker.report(
                 'applied_is_the_same_everywhere',
                 f'{self.name} has the state {own} after a new version was activated, but the first '
-                f'node had {first}',
+                f'node had {other}',
             )
 
     def check_unchanged_state(self, state: Any) -> None:
         """Check that the state is still the one after the last command: queries must not change it.
+
+        If the states after commands are not read, compare it with those of the other nodes instead.
 
         state: what the state machine's `snapshot` returns now.
         """
         if self.state is None or not self.is_watching or self._applying is not None:
             return
         history = self._checker.world_history.clusters[self.state.cluster_id]
-        last = history.state_at(self.last_applied, self.program)
-        now = fingerprint(state)
-        if last not in (None, now) and not history.is_restored_wrongly:
-            self._checker.report(
-                'applied_is_the_same_everywhere',
-                f'{self.name} has the state {now}, but after the last command it was {last}: '
-                'only commands may change the state, not queries',
+        expected = history.state_at(self.last_applied, self.program)
+        found = fingerprint_of_state(state, expected)
+        if not self.compares_states:
+            expected = history.settle(self.last_applied, self.program, found)
+        if expected in (None, found) or history.is_restored_wrongly:
+            return
+        own, other = contrast(found, expected)
+        if self.compares_states:
+            reason = (
+                f'after the last command it was {other}: only commands may change the state, not '
+                'queries'
             )
+        else:
+            reason = f'another node has {other}: pass compares_states=True to find the cause'
+        self._checker.report(
+            'applied_is_the_same_everywhere', f'{self.name} has the state {own}, but {reason}'
+        )
 
     def check_restored_state(self, state: Any) -> None:
         """Check the state after the state machine was restored from a snapshot (§7).
@@ -557,10 +592,6 @@ class _Handler(logging.Handler):
         self._node_checker.report_failure(
             f'{record.getMessage()} {error!r}' if error else record.getMessage()
         )
-
-
-def _command_text(key: CommandKey) -> str:
-    return f'{key[0]}({key[1]})'
 
 
 def _total(counts: Counter[CommandKey], keys: list[CommandKey]) -> int:

@@ -10,11 +10,12 @@ One log entry can hold several commands, so a command's index can differ from it
 from collections.abc import Callable
 
 from consensual.raft.records import Command
-from consensual.testing.invariants.fingerprint import class_of_error
+from consensual.testing.invariants.fingerprint import class_of_error, contrast
 from consensual.testing.invariants.records import (
     Application,
     Applied,
     command_at,
+    command_text,
     is_run_by_built_in,
 )
 
@@ -86,9 +87,10 @@ def applied_is_the_same_everywhere(application: Application) -> str | None:
     if application.cluster_history.is_restored_wrongly:
         return None  # differences follow from that error, which was already reported
     if not _outcomes_agree(first, applied, has_versions=application.has_versions):
+        own, other = contrast(applied.outcome, first.outcome)
         text = (
             f'is not deterministic: {_command_text(application)} at index {index} returned '
-            f'{applied.outcome}, but {first.outcome} on the first node that applied it'
+            f'{own}, but {other} on the first node that applied it'
         )
         restored = application.cluster_history.last_restored
         if restored:
@@ -98,9 +100,10 @@ def applied_is_the_same_everywhere(application: Application) -> str | None:
             )
         return f'{text}{application.inputs}'
     if first.state != applied.state:
+        own, other = contrast(applied.state, first.state)
         return (
             f'is not deterministic: after {_command_text(application)} at index {index} its state '
-            f'is {applied.state}, but {first.state} on the first node that applied it'
+            f'is {own}, but {other} on the first node that applied it'
             f'{application.inputs}'
         )
     return None
@@ -118,8 +121,7 @@ def _outcomes_agree(one: Applied, other: Applied, *, has_versions: bool) -> bool
 
 
 def _command_text(application: Application) -> str:
-    action, parameters = application.applied.key
-    return f'{action}({parameters})'
+    return command_text(application.applied.key)
 
 
 AFTER_EVERY_COMMAND: tuple[Callable[[Application], str | None], ...] = (

@@ -31,7 +31,10 @@ def settle(simulation: Simulation) -> None:
     Raises `ValueError` if the simulation has is_watched=False, and so records no violations.
     """
     if not simulation.world.is_watched:
-        raise ValueError('settle() needs a Simulation with is_watched=True')
+        raise ValueError(
+            'settle() needs a Simulation with is_watched=True: for speed, pass '
+            'compares_states=False instead'
+        )
     checker = simulation.world.checker
     simulation.settled += 1
     simulation.heal()

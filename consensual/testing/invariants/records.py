@@ -14,6 +14,7 @@ from operator import itemgetter
 
 from msgspec import Struct, field
 
+from consensual._host.logs import shorten
 from consensual.raft import Entry
 from consensual.raft.built_in import PREFIX as BUILT_IN
 from consensual.raft.records import (
@@ -29,6 +30,7 @@ from consensual.raft.records import (
 )
 from consensual.raft.sansio import Effects, Log, Request, State
 from consensual.storage.memory import StoredState
+from consensual.testing.invariants.fingerprint import SHOWN_LENGTH
 from consensual.testing.simulation.disk import Disk, holds
 
 CommandKey = tuple[str, str]
@@ -76,6 +78,8 @@ class ClusterHistory:
     steps: the same for handlers that built-in commands have run, by index and `Applied.step`.
     activated: the fingerprint of the state after a version was activated, which can add attributes.
         By the number of commands that were applied before, and that version.
+    settled: the same for the state that `settle` has found on the first node, if the states after
+        commands are not read.
     snapshots: by the last index that a snapshot covers: the checksum of its data, and a fingerprint
         of the client sessions in it.
     commands: the index at which a command was first applied, by session and sequence number. These
@@ -98,6 +102,7 @@ class ClusterHistory:
         self.applied: dict[int, Applied] = {}
         self.steps: dict[tuple[int, int], Applied] = {}
         self.activated: dict[tuple[int, Program | None], object] = {}
+        self.settled: dict[tuple[int, Program | None], object] = {}
         self.snapshots: dict[int, tuple[int, object]] = {}
         self.commands: dict[tuple[int, int], int] = {}
         self.key_indices: defaultdict[CommandKey, list[int]] = defaultdict(list)
@@ -170,6 +175,11 @@ class ClusterHistory:
         """
         position = bisect_right(self._applied_indexes, index)
         return self.activated.setdefault((position, program), state)
+
+    def settle(self, index: int, program: Program | None, state: object) -> object:
+        """Record a node's state at rest, at a command index. Return that of the first such node."""
+        position = bisect_right(self._applied_indexes, index)
+        return self.settled.setdefault((position, program), state)
 
     def state_at(self, index: int, program: Program | None) -> object | None:
         """Return the state at a command index, where `program` is active; None if it is unknown."""
@@ -367,6 +377,12 @@ class Turn(Struct):
     def is_superseded(self) -> bool:
         """Whether the cluster has had a leader with a later term than this node's."""
         return max(self.cluster_history.leaders, default=0) > self.state.current_term
+
+
+def command_text(key: CommandKey) -> str:
+    """Return a command for a message, without the middle of long parameters."""
+    action, parameters = key
+    return f'{action}({shorten(parameters, 2 * SHOWN_LENGTH)})'
 
 
 def command_at(payload: Payload, position: int) -> Command | None:

@@ -17,8 +17,8 @@ from consensual.raft.handlers import HandlerCall, current_handler, handler_of
 from consensual.raft.interfaces import hooks_of
 from consensual.raft.records import NoOp
 from consensual.raft.schedule.manual import ManualScheduler
-from consensual.testing.invariants.fingerprint import fingerprint
-from consensual.testing.invariants.records import Applied, CommandKey
+from consensual.testing.invariants.fingerprint import contrast, fingerprint
+from consensual.testing.invariants.records import Applied, CommandKey, command_text
 
 MOST_COMMANDS = 200
 """At most this number of commands is repeated."""
@@ -56,8 +56,9 @@ def find_forgotten_state(
         if expected != again:
             return None  # the command is not deterministic, so the snapshot may be right
         if expected != found:
+            own, other = contrast(found, expected)
             return (
-                f'after restore(snapshot()), {key[0]}({key[1]}) returned {found}, but {expected} '
+                f'after restore(snapshot()), {command_text(key)} returned {own}, but {other} '
                 'without a restore: does snapshot() return the whole state?'
             )
     return None

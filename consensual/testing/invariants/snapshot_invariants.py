@@ -10,7 +10,12 @@ from typing import Any
 from zlib import crc32
 
 from consensual.raft import Snapshot
-from consensual.testing.invariants.fingerprint import fingerprint, visible_state
+from consensual.testing.invariants.fingerprint import (
+    contrast,
+    fingerprint,
+    fingerprint_of_state,
+    visible_state,
+)
 from consensual.testing.invariants.records import ClusterHistory, Turn
 from consensual.testing.traces.whole_snapshots import whole_data
 
@@ -61,20 +66,24 @@ def _check_data(snapshot: Snapshot, history: ClusterHistory, *, has_versions: bo
     try:
         data = json.loads(whole_data(snapshot.data))
         _drop_exceptions(data['sessions'], has_versions=has_versions)
-        state, sessions = fingerprint(visible_state(data['state'])), fingerprint(data['sessions'])
+        state = visible_state(data['state'])
+        sessions = fingerprint(data['sessions'])
     except (ValueError, LookupError, TypeError) as error:
         return f'has a snapshot up to index {index} that cannot be decoded: {error!r}'
     expected = history.state_at(history.last_command_index(index), snapshot.configuration.program)
-    if expected not in (None, state) and not history.is_restored_wrongly:
+    found = fingerprint_of_state(state, expected)
+    if expected not in (None, found) and not history.is_restored_wrongly:
+        own, other = contrast(found, expected)
         return (
-            f'has a snapshot up to index {index} with the state {state}, but the state there was '
-            f'{expected}'
+            f'has a snapshot up to index {index} with the state {own}, but the state there was '
+            f'{other}'
         )
     _, first_sessions = history.snapshots.setdefault(index, (checksum, sessions))
     if first_sessions != sessions:
+        own, other = contrast(sessions, first_sessions)
         return (
-            f'has a snapshot up to index {index} with the sessions {sessions}, but an earlier '
-            f'snapshot of that index has {first_sessions}'
+            f'has a snapshot up to index {index} with the sessions {own}, but an earlier '
+            f'snapshot of that index has {other}'
         )
     return None
 

@@ -1,20 +1,27 @@
 """`Environment`: what all nodes of a simulation share. `Simulation.world` returns it."""
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
+from contextvars import copy_context
 from itertools import cycle
 from random import Random
-from typing import Any
+from typing import Any, TypeVar
 
 from yarl import URL
 
+from consensual._handles import jobs
+from consensual.collections.queue.worker import attempts
 from consensual.testing.invariants.checker import InvariantChecker
 from consensual.testing.linearizability.history import History
+from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.disk import Disk
 from consensual.testing.simulation.instrumented_machine import TIME_ZONES
 from consensual.testing.simulation.network import Network
+from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.virtual_clock import VirtualClock
 from consensual.testing.traces.recorder import Trace
+
+Result = TypeVar('Result')
 
 
 class Environment:
@@ -87,6 +94,22 @@ class Environment:
         simulation does not change the random choices of the other components.
         """
         return Random(f'{self.seed} {purpose}')  # noqa: S311 - reproducible
+
+    def start_call(
+        self, what: str, coroutine: Coroutine[Any, Any, Result], process: Process
+    ) -> Call[Result]:
+        """Start a call in a process. If it runs jobs, the checker lists their exceptions."""
+
+        def observe(error: BaseException) -> None:
+            if process.is_alive:  # after a real crash, no cleanup could have raised
+                self.checker.handler_errors.append(error)
+
+        def start() -> Call[Result]:
+            attempts.failure_observer.set(observe)
+            jobs.failure_observer.set(observe)
+            return Call(f'{process.name}: {what}', coroutine, process, self.timeline)
+
+        return copy_context().run(start)  # the call's task inherits the variables
 
     def note(self, text: str) -> None:
         """Add a note to the trace, such as a fault."""

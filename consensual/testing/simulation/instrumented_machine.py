@@ -26,7 +26,11 @@ from consensual.raft.handlers import declared_in, handler_of, with_conditional_f
 from consensual.raft.interfaces import hooks_of, is_being_cancelled
 from consensual.raft.records import Program
 from consensual.testing.invariants.checker import NodeChecker
-from consensual.testing.invariants.fingerprint import fingerprint, visible_state
+from consensual.testing.invariants.fingerprint import (
+    fingerprint,
+    fingerprint_of_state,
+    visible_state,
+)
 from consensual.testing.invariants.outside_inputs import OutsideInputs
 
 Machine = StateMachine | Mapping[str, Processor]
@@ -90,6 +94,7 @@ class InstrumentedMachine:
         self._checker = checker
         self._time_zone = time_zone
         self._inputs = OutsideInputs()
+        self._last_state: object = None  # the fingerprint after the last command
         self._last_awaitables: tuple[Awaitable[Any], ...] = ()
         processors = with_conditional_forms(
             machine if isinstance(machine, Mapping) else machine.processors
@@ -154,8 +159,7 @@ class InstrumentedMachine:
                     result = processor(parameters, **keywords)
             except (Exception, CancelledError, SystemExit) as error:
                 # A declared exception arrives wrapped, and its caller gets it as the cause.
-                raised = error.__cause__ if declared_in(error) else error
-                self._report(fingerprint(raised), has_raised=True)
+                self._report_error((error.__cause__ or error) if declared_in(error) else error)
                 raise
             if inspect.isawaitable(result):  # an async handler has no result yet
                 reporting = self._await_and_report(result)
@@ -221,10 +225,14 @@ class InstrumentedMachine:
             # If the node cancels the handler at its shutdown, the command has no result. A
             # handler may also raise CancelledError by itself, which is a result like any other.
             if not (isinstance(error, CancelledError) and is_being_cancelled()):
-                self._report(fingerprint(error), has_raised=True)
+                self._report_error(error)
             raise
         self._report(fingerprint(value))
         return value
+
+    def _report_error(self, error: BaseException) -> None:
+        self._checker.record_error(error)
+        self._report(fingerprint(error), has_raised=True)
 
     def _report(self, outcome: object, *, has_raised: bool = False) -> None:
         """Report that a command was applied.
@@ -233,8 +241,9 @@ class InstrumentedMachine:
         """
 
         def report(state: Any) -> None:
+            self._last_state = fingerprint_of_state(state, self._last_state)
             self._checker.end_to_apply(
-                outcome, fingerprint(state), self._inputs, has_raised=has_raised
+                outcome, self._last_state, self._inputs, has_raised=has_raised
             )
 
         if self._checker.compares_states:

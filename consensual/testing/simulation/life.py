@@ -58,7 +58,7 @@ class Life:
 
     def spawn(self, what: str, coroutine: Coroutine[Any, Any, Result]) -> Call[Result]:
         """Start a call that may raise anything."""
-        call = Call(f'{self.process.name}: {what}', coroutine, self.process, self.world.timeline)
+        call = self.world.start_call(what, coroutine, self.process)
         self.calls[call] = None
         call.on_end(lambda call: self.calls.pop(call, None))
         return call

@@ -23,6 +23,7 @@ from consensual.testing.invariants.checker import NodeChecker
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.disk import Disk
 from consensual.testing.simulation.environment import Environment
+from consensual.testing.simulation.guarded_node import Node as GuardedNode
 from consensual.testing.simulation.instrumented_machine import instrument
 from consensual.testing.simulation.life import Life
 from consensual.testing.simulation.network import Endpoint, NetworkSender, url_of
@@ -504,7 +505,7 @@ class SimulatedNode(Generic[Made]):
         is_mapping = isinstance(machine.machine, Mapping)
         # Traces contain the limits, and must not differ with the memory of the host.
         limits = {'catch_up_limit': AMPLE_MEMORY.catch_up, **world.limits}
-        node = with_limits(limits, ObservedNode if world.is_watched else Node).from_url(
+        node = with_limits(limits, ObservedNode if world.is_watched else GuardedNode).from_url(
             world.moved.get(name, self.url),
             sender=NetworkSender(world.network, name, process),
             state_machine=None if is_mapping else machine,

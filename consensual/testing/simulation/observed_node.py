@@ -16,6 +16,7 @@ from consensual.testing.invariants.checker import InvariantChecker, NodeChecker
 from consensual.testing.invariants.fingerprint import fingerprint
 from consensual.testing.invariants.records import CommandKey
 from consensual.testing.linearizability.history import NotDone, outcome_of
+from consensual.testing.simulation import guarded_node
 from consensual.testing.simulation.instrumented_machine import InstrumentedMachine
 
 
@@ -30,7 +31,7 @@ def with_limits(limits: Mapping[str, int], base: type[raft.Node] = raft.Node) ->
     return LimitedNode if limits else base
 
 
-class Node(raft.Node):
+class Node(guarded_node.Node):
     """Like its base, also by its name in messages. Call `report_to` before its start."""
 
     def report_to(

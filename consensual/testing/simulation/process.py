@@ -20,6 +20,7 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar, TypeVarTuple, cast
 
+from consensual._host.logs import filtering
 from consensual.raft.errors import ClusterError, NodeStopped, StorageError
 from consensual.testing.simulation.virtual_clock import VirtualClock
 
@@ -151,7 +152,8 @@ class Process(AbstractEventLoop):
         self._is_paused = False
         self._lag = 0.0
         self._timers.clear()
-        with warnings.catch_warnings():
+        # A killed process writes no log, so the library's cleanup must not either.
+        with warnings.catch_warnings(), filtering('consensual', lambda _: False):
             warnings.simplefilter('ignore', RuntimeWarning)  # coroutines that were never awaited
             # A task runs in steps, from one await to the next, and each step is a callback. A
             # cancelled task needs its next step to end. So cancel all callbacks except these steps.
@@ -370,9 +372,24 @@ class Process(AbstractEventLoop):
 class _ObservedFuture(Future[Any]):
     """Tells its process of its error. A node fails each kind of waiting call through a future."""
 
+    def __await__(self) -> Generator[Any, None, Any]:
+        if not self.done():
+            require_simulated_loop()
+        return super().__await__()
+
     def set_exception(self, exception: type | BaseException, /) -> None:
         cast('Process', self.get_loop()).note_error(exception)
         super().set_exception(exception)
+
+
+def require_simulated_loop() -> None:
+    """Raise `RuntimeError` in a task of the test, where a wait would let no virtual time pass."""
+    is_simulated = isinstance(asyncio.get_running_loop(), Process)
+    if not is_simulated:
+        raise RuntimeError(
+            "this call must run in a simulated process, not on the test's event loop: pass it, or "
+            'the coroutine that makes it, to `await node.call(…)` or `await client.call(…)`'
+        )
 
 
 def description_of(context: dict[str, Any]) -> str:

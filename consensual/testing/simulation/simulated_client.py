@@ -4,7 +4,7 @@ Only the socket and the HTTP request that opens a connection are replaced; see `
 pings, sessions, the search for the leader and the server on the node are those of production.
 """
 
-from asyncio import FIRST_COMPLETED, Future, sleep, wait
+from asyncio import FIRST_COMPLETED, Future, get_running_loop, sleep, wait
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, TypeVar
@@ -18,7 +18,8 @@ from consensual._net.route_limits import TOTAL_LIMIT, RouteLimits
 from consensual.http.client.calls import PendingCall
 from consensual.http.client.client import Client
 from consensual.http.client.connection import ClientConnection
-from consensual.http.client.errors import ResultTooLarge
+from consensual.http.client.dispatcher import Dispatcher
+from consensual.http.client.errors import ClientClosed, ResultTooLarge
 from consensual.http.client.protocol import Response
 from consensual.http.client.server import ClientServer
 from consensual.http.client.unknown_fields import UnknownFields
@@ -31,7 +32,7 @@ from consensual.testing.simulation.life import Life
 from consensual.testing.simulation.network import LATENCY
 from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.observed_node import check_unfinished, keys_of
-from consensual.testing.simulation.process import Process, description_of
+from consensual.testing.simulation.process import Process, description_of, require_simulated_loop
 from consensual.testing.simulation.simulated_cluster import request_of
 from consensual.testing.simulation.streams import StreamEnd, open_stream
 
@@ -111,7 +112,7 @@ class SimulatedClient(Client):
                 f'this process of {self.name} has crashed: use the client that restart() returns, '
                 f'or simulation.clients[{self.name!r}]'
             )
-        call = Call(f'{self.name}: {what}', coroutine, self._process, self._world.timeline)
+        call = self._world.start_call(what, coroutine, self._process)
         self._spawned[call] = None
         call.on_end(lambda call: self._spawned.pop(call, None))
         return call
@@ -143,6 +144,9 @@ class SimulatedClient(Client):
         self._process.resume()
 
     # what the simulation replaces
+
+    def _make_dispatcher(self) -> Dispatcher:
+        return _SimulatedDispatcher(self._seeds, self._connect, self._timeout, self._random)
 
     def _make_name(self) -> str:
         return f'{self._random.getrandbits(128):032x}'
@@ -222,6 +226,16 @@ class SimulatedClient(Client):
     def _report_failure(self, text: str) -> None:
         if self._world.is_watched:
             self._world.checker.report('no_client_fails', f'{self.name}: {text}')
+
+
+class _SimulatedDispatcher(Dispatcher):
+    """Refuses calls from the wrong event loop with advice that fits a simulation."""
+
+    def start(self, *arguments: Any, **options: Any) -> PendingCall:
+        require_simulated_loop()
+        if get_running_loop().is_closed():  # a `finally` block runs after a crash
+            raise ClientClosed('the simulated process of this client has crashed')
+        return super().start(*arguments, **options)
 
 
 class _ObservedFields(UnknownFields):

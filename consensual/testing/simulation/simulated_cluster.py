@@ -1,18 +1,21 @@
 """`SimulatedCluster`: the handle and the backend of a `Cluster`, on a simulated node."""
 
+from asyncio import get_running_loop
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 import msgspec
 
-from consensual._handles.methods import MethodCaller
+from consensual._handles.methods import DecoratedMethod, MethodCaller
 from consensual.objects.backend import NodeBackend
 from consensual.objects.cluster import Cluster, NodeHandle
 from consensual.objects.preparation import Preparation
 from consensual.raft import parameters as codec
+from consensual.raft.calls.bulk import Round
 from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.life import Life
+from consensual.testing.simulation.process import require_simulated_loop
 from consensual.testing.simulation.simulated_object import SimulatedObject
 
 
@@ -54,6 +57,7 @@ class ObservedBackend(NodeBackend):
     async def execute(self, action: str, parameters: Any, *, timeout: float) -> Any:
         """See `NodeBackend`."""
         if action.startswith('@'):  # of a lock, which the test's model does not know
+            require_simulated_loop()
             return await super().execute(action, parameters, timeout=timeout)
         request = request_of(action, codec.encode(action, parameters))
         coroutine = super().execute(action, parameters, timeout=timeout)
@@ -62,10 +66,16 @@ class ObservedBackend(NodeBackend):
     async def query(self, name: str, parameters: Any, **options: Any) -> Any:
         """See `NodeBackend`."""
         if name.startswith('@'):
+            require_simulated_loop()
             return await super().query(name, parameters, **options)
         request = request_of(name, codec.encode(name, parameters))
         coroutine = super().query(name, parameters, **options)
         return await _follow(self._life.call_query(name, coroutine, request))
+
+    async def send_round(self, round_: Round, timeout: float) -> None:
+        """See `NodeBackend`."""
+        require_simulated_loop()
+        await super().send_round(round_, timeout)
 
 
 async def _follow(call: Call[Any]) -> Any:
@@ -76,15 +86,29 @@ async def _follow(call: Call[Any]) -> Any:
         call.cancel()
 
 
-class _NamingCaller(MethodCaller):
-    """Names each coroutine after its method, for the messages of `SimulatedNode.call`."""
+class _SimulatedCaller(MethodCaller):
+    """Carries out the calls of an object's methods, on whichever event loop they are awaited."""
+
+    def __init__(self, cluster: 'SimulatedCluster', backend: ObservedBackend, life: Life) -> None:
+        super().__init__(cluster, backend)
+        self._life = life
 
     def call(
-        self, action: str, method: Any, packed: Any, timeout: float | None = None
+        self, action: str, method: DecoratedMethod, packed: Any, timeout: float | None = None
     ) -> Coroutine[Any, Any, Any]:
-        coroutine = super().call(action, method, packed, timeout)
-        coroutine.__name__ = action  # type: ignore[attr-defined]
+        start = super().call if method.when is None else self._call_with_condition
+        coroutine = start(action, method, packed, timeout)
+        coroutine.__name__ = action  # type: ignore[attr-defined]  # for `SimulatedNode.call`
         return coroutine
+
+    async def _call_with_condition(
+        self, action: str, method: DecoratedMethod, packed: Any, timeout: float | None
+    ) -> Any:
+        """Wait for the condition in the node's process. The backend moves only the command."""
+        coroutine = super().call(action, method, packed, timeout)
+        if get_running_loop() is self._life.process:
+            return await coroutine
+        return await _follow(self._life.spawn(action, coroutine))
 
 
 class SimulatedCluster(Cluster[Any]):
@@ -106,7 +130,7 @@ class SimulatedCluster(Cluster[Any]):
         self._world = life.world
         self._start_node = start
         self._stop_node = stop
-        self._method_caller = _NamingCaller(self, backend)
+        self._method_caller = _SimulatedCaller(self, backend, life)
         for part in machine.parts:
             part.connect(self._method_caller)
 

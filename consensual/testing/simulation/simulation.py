@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Generic, Self
 
-from consensual._compat import with_old_names
+from consensual._compat import added_property, with_old_names
 from consensual.objects.quota_keeper import check_quota_setting
 from consensual.testing import hash_order
 from consensual.testing.invariants.checker import InvariantViolation
@@ -85,7 +85,10 @@ class Simulation(Generic[Made]):
         faults last longer than this, more calls end with `OutcomeUnknown`.
     quota: bytes that the queues of a replicated object may hold; see `Cluster`. By default there is
         no quota, because simulated nodes have no memory limit.
-    is_watched: False turns the invariant checks off, for speed.
+    compares_states: False compares the states of the nodes only in `settle`, and not after each
+        command. That comparison copies the whole state, so it makes a test with a large one slow.
+    is_watched: False turns all invariant checks off. `settle` refuses such a simulation, so for
+        speed try `compares_states` first.
     is_traced: False turns the recording of a trace off. A trace has the inputs and outputs of all
         nodes, and can be replayed.
 
@@ -115,6 +118,7 @@ class Simulation(Generic[Made]):
         write_time: float = 0.0,
         timeout: float = 5.0,
         quota: float | None = None,
+        compares_states: bool = True,
         is_watched: bool = True,
         is_traced: bool = True,
     ) -> None:
@@ -131,6 +135,7 @@ class Simulation(Generic[Made]):
             is_watched=is_watched,
             is_traced=is_traced,
         )
+        self._world.checker.compares_states = compares_states
         self._world.network.on_failure = self._report_failure
         self._nodes: dict[str, SimulatedNode[Made]] = {}
         self.clients: Mapping[str, SimulatedClient] = self._world.clients
@@ -197,6 +202,20 @@ class Simulation(Generic[Made]):
     def broken(self) -> list[InvariantViolation]:
         """The invariant violations detected so far."""
         return self._world.checker.broken
+
+    @added_property
+    def handler_errors(self) -> list[BaseException]:
+        """The exceptions so far that had no caller to reach: those of timers and of jobs.
+
+        That covers commands that run as a timer or at the end of a lease, once for all nodes, and
+        each failed attempt of a handler of `Queue.work` or a job of `run_exclusively`. They fail no
+        test by themselves, so assert that there are none. Jobs can also fail because of faults.
+
+        The list is a copy. Raises `ValueError` if the simulation has is_watched=False.
+        """
+        if not self._world.is_watched:
+            raise ValueError('handler_errors needs a Simulation with is_watched=True')
+        return [*self._world.checker.handler_errors]
 
     @property
     def world(self) -> Environment:
