@@ -181,6 +181,21 @@ async def test_cluster_is_upgraded_node_by_node(
 
 
 @pytest.mark.more
+async def test_upgrade_names_only_the_member_with_an_earlier_release(tmp_path: Path) -> None:
+    """The command asks that member, which cannot report what it lacks."""
+    old_url, new_url = free_urls(2)
+    old = Process(old_url, tmp_path / 'old', environment=code_of(EARLIER[-1], tmp_path / 'code'))
+    new = Process(new_url, tmp_path / 'new', environment=PRESENT)
+    upgrade = Program([sys.executable, '-m', 'consensual', 'upgrade', '--node', old_url])
+    async with started_cluster([old, new]), killed_at_the_end(upgrade, timeout=TIMEOUT):
+        await upgrade.start()
+        assert await upgrade.ended() == 0
+    output = '\n'.join(upgrade.log)
+    assert f'{old_url.authority} still runs an earlier release of consensual: 0.' in output
+    assert new_url.authority not in output
+
+
+@pytest.mark.more
 async def test_later_release_can_join_this_one(tmp_path: Path) -> None:
     """What it has changed is used only after the upgrade, on all nodes from the same entry on."""
     later = later_release(tmp_path / 'later')
