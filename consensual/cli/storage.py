@@ -197,15 +197,20 @@ def export(options: argparse.Namespace) -> None:
         reader.require_wal()
         _, first_index = reader.node() or NOTHING_WRITTEN
         has_only_snapshot = first_index > 1 and next(reader.entries(first_index), None) is None
-        if has_only_snapshot:
-            hint = f'to print its state, run `consensual state --backup {options.path}`'
-            print(printable(f'storage: the file has no log entries; {hint}'), file=sys.stderr)
+        has_printed = False
         for index, entry in enumerate(reader.entries(first_index), first_index):
             if last is not None and index > last:
                 break
             for single in _split(entry) if index >= first else ():
                 line = msgspec.json.encode(entry_to_json(index, single)).decode()
                 sys.stdout.buffer.write(f'{printable_json(line, "utf-8")}\n'.encode())
+                has_printed = True
+    if has_only_snapshot:
+        hint = f'to print its state, run `consensual state --backup {options.path}`'
+        print(printable(f'storage: the file has no log entries; {hint}'), file=sys.stderr)
+    elif not has_printed:
+        hint = '`consensual storage inspect` shows which entries it has'
+        print(f'storage: the file has no log entries in this range; {hint}', file=sys.stderr)
 
 
 def _split(entry: Entry) -> list[Entry]:

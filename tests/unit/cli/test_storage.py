@@ -262,8 +262,10 @@ async def test_export_prints_the_selected_entries(
 ) -> None:
     path = await make(tmp_path / 'node.db')
     assert run('export', path, *options) == 0
-    lines = capsys.readouterr().out.splitlines()
+    out, err = capsys.readouterr()
+    lines = out.splitlines()
     assert [json.loads(line)['index'] for line in lines] == indices
+    assert ('no log entries in this range' in err) is (not lines)
 
 
 async def test_storage_in_use_is_refused(tmp_path: Path, capsys: Output) -> None:
