@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from consensual import Cluster, command
-from consensual.raft import RELEASE
+from consensual import Cluster, command, http
+from consensual.machines import KeyValueStore
+from consensual.raft import RELEASE, Node, communication
 from consensual.testing.free_ports import free_url
 from tests.support.waiting import until
 from tests.unit.cli.served_cluster import Output, consensual
@@ -161,3 +162,29 @@ async def test_new_application_waits_for_a_voter_that_is_down(
         await until(lambda: deployment.clusters[0].node.status.voters)
         await consensual('status', '--node', deployment.urls[0], '--timeout', 60)
     assert f'(the new one waits for {deployment.names[1]})\n' in capsys.readouterr().out
+
+
+async def test_member_without_a_port_is_compared_over_the_clusters_transport(
+    capsys: Output,
+) -> None:
+    network: dict[str, Any] = {}
+
+    def make_node(url: str, *changes: str) -> Node:
+        sender = communication.Sender([], network)
+        node = Node.from_url(
+            url, sender=sender, state_machine=KeyValueStore(), changes=changes, election_timeout=60
+        )
+        communication.Receiver(node, network).start()
+        return node
+
+    port = free_url()
+    async with make_node('bus://old') as old, make_node('bus://new', 'fee') as new:
+        await old.operations.solo()
+        await old.operations.attach_nodes([new.url])
+        await new.ensure_linearizable(timeout=60)
+        async with http.Receiver(new, host=port.host, port=port.port, accepts_peers=False):
+            assert await consensual('status', '--node', port, '--timeout', 60) == 0
+            assert await consensual('upgrade', '--node', port) == 0
+    out, err = capsys.readouterr()
+    assert f'{STILL_ACTIVE} (the new one waits for old)\n' in out
+    assert "old lacks the change 'fee'\n" in err
