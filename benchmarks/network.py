@@ -28,6 +28,7 @@ from benchmarks.network_systems import (
     GRPC,
     HTTP,
     LOADS,
+    ONE_READER,
     ONE_WRITER,
     READERS,
     SNAPSHOT_EVERY,
@@ -216,7 +217,7 @@ def print_short_runs(rows: Sequence[Row], figures: Figures, seconds: float) -> N
     short = [
         f'{row.load.name} ({row.system.name}, {row.caller})'
         for row in rows
-        if row.load not in (ONE_WRITER, READERS)
+        if row.load not in (ONE_WRITER, ONE_READER, READERS)
         and not issubclass(row.system, PySyncObj)  # which has a rule of its own
         and statistics.median(figures[RATE, row]) * seconds < SNAPSHOT_EVERY
     ]

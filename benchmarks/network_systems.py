@@ -37,11 +37,12 @@ class Load(NamedTuple):
 ONE_WRITER = Load('1 writer', 'write', 1)
 WRITERS = Load('256 writers', 'write', 256)
 BULK = Load('1 bulk call', 'bulk', 1)
+ONE_READER = Load('1 linearizable reader', 'read', 1)
 READERS = Load('256 linearizable readers', 'read', 256)
 BY_REST = Load('256 writers by REST', 'rest', 256)
 BY_JSON_API = Load("256 writers by etcd's JSON API", 'json_api', 256)
 
-LOADS = ONE_WRITER, WRITERS, BULK, READERS, BY_REST, BY_JSON_API
+LOADS = ONE_WRITER, WRITERS, BULK, ONE_READER, READERS, BY_REST, BY_JSON_API
 """In the order of the tables."""
 
 CLIENT, GRPC, HTTP = '`Client`', "etcd's client", 'bare HTTP'
@@ -289,12 +290,12 @@ class Embedded(Members):
 
 
 class Cluster(Embedded):
-    """A `Cluster` with files, whose state has a `@command`."""
+    """A `Cluster` with files, whose state has a `@command` and a `@query`."""
 
     name = '`Cluster`'
     worker = ('network_cluster',)
     scheme = 'http://'
-    loads: ClassVar = {ON_LEADER: (ONE_WRITER, WRITERS, BULK), ON_FOLLOWER: (ONE_WRITER,)}
+    loads: ClassVar = {ON_LEADER: (ONE_WRITER, WRITERS, BULK), ON_FOLLOWER: (ONE_WRITER, ONE_READER)}
 
 
 class PySyncObj(Embedded):

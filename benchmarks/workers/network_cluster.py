@@ -4,7 +4,7 @@ import sys
 from dataclasses import dataclass, field
 
 from benchmarks.workers import load, operations
-from consensual import Cluster, command, prepare
+from consensual import Cluster, command, prepare, query
 
 
 @dataclass
@@ -14,6 +14,10 @@ class Store:
     @command
     def put(self, key: str, value: str) -> None:
         self.data[key] = value
+
+    @query
+    def get(self, key: str) -> str | None:
+        return self.data.get(key)
 
 
 class Member:
@@ -26,6 +30,10 @@ class Member:
     async def write(self, callers: int, seconds: float) -> dict:
         store = self.cluster.state
         return await load.run_for(callers, seconds, lambda at: store.put(load.key(at), load.VALUE))
+
+    async def read(self, callers: int, seconds: float) -> dict:
+        store = self.cluster.state
+        return await load.run_for(callers, seconds, lambda at: store.get(load.key(at)))
 
     async def bulk(self, callers: int, seconds: float) -> dict:
         assert callers == 1

@@ -42,6 +42,7 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
         '| 1 bulk call | `serve` | `Client` | ',
         '| 256 writers by REST | `serve` | bare HTTP | ',
         '| 1 writer | `Cluster` | on a follower | ',
+        '| 1 linearizable reader | `Cluster` | on a follower | ',
         '| 256 writers by `Client` | not measured |\n',
         'freezing the leader to the next write, s |\n|---|---:|---:|\n| `serve` | ',
     ):
