@@ -295,7 +295,10 @@ class Cluster(Embedded):
     name = '`Cluster`'
     worker = ('network_cluster',)
     scheme = 'http://'
-    loads: ClassVar = {ON_LEADER: (ONE_WRITER, WRITERS, BULK), ON_FOLLOWER: (ONE_WRITER, ONE_READER)}
+    loads: ClassVar = {
+        ON_LEADER: (ONE_WRITER, WRITERS, BULK),
+        ON_FOLLOWER: (ONE_WRITER, ONE_READER),
+    }
 
 
 class PySyncObj(Embedded):

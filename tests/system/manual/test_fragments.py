@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from textwrap import indent
 
 import pytest
@@ -36,7 +37,7 @@ TIMEOUT = 300
 
 DEPLOY, ETCD, PATRONI = 'operations/deploy', 'operations/etcd', 'operations/patroni'
 BACKUP, MEMBERSHIP, RECOVERY = 'operations/backup', 'operations/membership', 'operations/recovery'
-TROUBLESHOOTING = 'operations/troubleshooting'
+ADDRESSES, TROUBLESHOOTING = 'operations/addresses', 'operations/troubleshooting'
 TLS_OPTIONS = '--tls-ca ca.pem --tls-cert cert.pem --tls-key key.pem'
 
 
@@ -222,6 +223,115 @@ def test_backup_is_read_and_restored_and_keys_are_copied(tmp_path: Path) -> None
     assert find_missing_lines(shown, output) == []
     assert '\n6\n' in output
     assert output.endswith('\n42\n')
+
+
+MOVING = 'python -m tests.system.manual.moving'
+MORE_WRITES = (
+    'count=$(cat acknowledged | wc -l); '
+    'until [ "$(cat acknowledged | wc -l)" -gt $((count + 5)) ]; do sleep 0.1; done'
+)
+"""Waits until the writer has had further writes acknowledged."""
+
+
+def start_writer(scheme: str, *numbers: int) -> str:
+    urls = ' '.join(f'{scheme}://node-{n}.internal:8000' for n in numbers)
+    return f'touch acknowledged; {MOVING} write {urls} >> acknowledged & writer=$!; {MORE_WRITES}'
+
+
+def stop(*names: str) -> str:
+    """Return the commands that end the processes whose ids are in these variables."""
+    ids = ' '.join(f'${name}' for name in names)
+    return f'kill {ids}; wait {ids}'
+
+
+def test_member_moves_to_another_port_and_no_write_is_lost(tmp_path: Path) -> None:
+    run_on_hosts(
+        tmp_path,
+        serve(1, 2, 3),
+        'consensual status --wait 3',
+        'consensual transfer http://node-3.internal:8000',
+        start_writer('http', 1, 2, 3),
+        in_background(fragment(ADDRESSES, 'consensual serve --url http:')),
+        fragment(ADDRESSES, 'consensual status --wait 4'),
+        stop('node3'),
+        MORE_WRITES,
+        stop('node1'),  # from now on, nothing is committed without the new member
+        MORE_WRITES,
+        stop('writer'),
+        f'{MOVING} check http://node-4.internal:8000 < acknowledged',
+    )
+
+
+def test_member_moves_to_another_path_and_no_write_is_lost(tmp_path: Path) -> None:
+    def start(number: int, folder: str) -> str:
+        own = f'unix://n{number}/run/{folder}/n{number}.sock'
+        peers = (
+            f'unix://n1/run/old/n1.sock unix://n2/run/old/n2.sock unix://n3/run/{folder}/n3.sock'
+        )
+        return (
+            f'{MOVING} node node-{number}.internal:8000 n{number} {own} {peers} & node{number}=$!'
+        )
+
+    steps = (
+        *(start(number, 'old') for number in (1, 2, 3)),
+        'consensual status --wait 3',
+        start_writer('http', 1, 2),
+        fragment(ADDRESSES, 'consensual detach unix'),
+        stop('node3'),
+        MORE_WRITES,
+        'mv n3 aside',
+        start(3, 'new'),
+        fragment(ADDRESSES, 'consensual attach unix'),
+        stop('node1'),
+        MORE_WRITES,
+        stop('writer'),
+        f'{MOVING} check http://node-3.internal:8000 < acknowledged',
+    )
+    with TemporaryDirectory() as sockets:  # the path of a socket must be short
+        for folder in 'old', 'new':
+            Path(sockets, folder).mkdir()
+        run_on_hosts(tmp_path, *(step.replace('/run/', f'{sockets}/') for step in steps))
+
+
+def test_tls_is_turned_on_and_off_and_no_write_is_lost(tmp_path: Path) -> None:
+    write_certificates(tmp_path)
+    with_tls = [
+        fragment(ADDRESSES, beginning).replace('\\\n', '')
+        for beginning in ('consensual serve --url https', 'consensual status --wait 3 --node https')
+    ]
+    without_tls = [
+        re.sub(r' --tls-\w+ \S+| --no-tls-mutual', '', text).replace('https:', 'http:')
+        for text in with_tls
+    ]
+    backup = fragment(ADDRESSES, 'consensual backup')
+
+    def start_all(command: str, prefix: str) -> str:
+        return '\n'.join(
+            command.replace('node-1', f'node-{n}', 1).replace('restored', f'{prefix}{n}').rstrip()
+            + f' >&2 & node{n}=$!'
+            for n in (1, 2, 3)
+        )
+
+    run_on_hosts(
+        tmp_path,
+        'echo sesame > client.token; echo simsim > peer.token',
+        start_all(without_tls[0].replace('--restore move.db', ''), 'first'),
+        without_tls[1],
+        start_writer('http', 1, 2, 3),
+        stop('writer'),
+        backup,
+        stop('node1', 'node2', 'node3'),
+        start_all(with_tls[0], 'second'),
+        with_tls[1],
+        start_writer('https', 1, 2, 3),
+        stop('writer'),
+        f'{MOVING} check https://node-2.internal:8000 < acknowledged',
+        backup.replace('http:', 'https:').rstrip() + ' --tls-ca ca.pem --force',
+        stop('node1', 'node2', 'node3'),
+        start_all(without_tls[0], 'third'),
+        without_tls[1],
+        f'{MOVING} check http://node-3.internal:8000 < acknowledged',
+    )
 
 
 def test_data_survive_a_damaged_file_a_lost_quorum_and_a_lost_address(tmp_path: Path) -> None:
