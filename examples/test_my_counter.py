@@ -4,7 +4,7 @@ import time
 from dataclasses import dataclass
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 
 from consensual import command, context
 from consensual.testing import InvariantsBroken, ScheduledFault, Simulation, schedule_faults, settle
@@ -44,12 +44,16 @@ def check(make_counter: type[Counter], schedule: list[ScheduledFault]) -> None:
                 calls.append(node.call(node.machine.add(1)))
             simulation.run(0.1)
         settle(simulation)  # ends all faults, and waits for all calls
+        if not schedule:  # without faults, no call may raise
+            for call in calls:
+                call.result()
         assert simulation.leader is not None
         assert sum(call.error is None for call in calls) <= simulation.leader.machine.total <= 50
 
 
 @settings(max_examples=25, derandomize=True, deadline=None, database=None)
 @given(schedules(seconds=5.0, most=4))
+@example(schedule=[])
 def test_counter_is_correct_despite_faults(schedule: list[ScheduledFault]) -> None:
     check(Counter, schedule)
 

@@ -9,7 +9,7 @@ import argparse
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 
 from consensual import Client, OutcomeUnknown, command, context, query
 from consensual.collections import Queue, Retry
-from consensual.testing import History, Simulation, check, models, schedule_faults, settle
+from consensual.testing import Call, History, Simulation, check, models, schedule_faults, settle
 from consensual.testing.faults.schedules import Schedule
 from consensual.testing.strategies import schedules
 
@@ -163,6 +163,13 @@ class WithClusterTime(WithLocalTime):
 # The tests.
 
 
+def check_calls(calls: Iterable[Call[Any]], schedule: Schedule) -> None:
+    """Without faults, no call may raise."""
+    if not schedule:
+        for call in calls:
+            call.result()
+
+
 def count_effects(cls: type[Account], pay: AsyncFunction, schedule: Schedule) -> None:
     """The pattern of the README."""
     with Simulation(cls, timeout=0.2) as simulation:
@@ -174,6 +181,7 @@ def count_effects(cls: type[Account], pay: AsyncFunction, schedule: Schedule) ->
                 calls.append(node.call(pay(node.machine, len(calls))))
             simulation.run(0.3)
         settle(simulation)
+        check_calls(calls, schedule)
         served = sum(call.error is None for call in calls)
         balance = max(node.machine.balance for node in simulation)
         assert balance >= served, 'a payment is lost'
@@ -186,12 +194,15 @@ def check_history(read: AsyncFunction, schedule: Schedule) -> None:
         simulation.start_cluster(3)
         history = History(lambda: simulation.now)
         schedule_faults(simulation, schedule)
+        calls: list[Call[Any]] = []
         for _ in range(4):
             for node in simulation.running:
-                node.call(history.record(node.name, ('get',), read(node.machine)))
-                node.call(history.record(node.name, ('add', 1), node.machine.add(1)))
+                reading = history.record(node.name, ('get',), read(node.machine))
+                adding = history.record(node.name, ('add', 1), node.machine.add(1))
+                calls += [node.call(reading), node.call(adding)]
             simulation.run(0.3)
         settle(simulation)
+        check_calls(calls, schedule)
         result = check(history, models.Counter())
         assert result.is_linearizable, result
 
@@ -212,6 +223,7 @@ def pause_a_holder(cls: type[Invoices], schedule: Schedule, moment: float) -> No
             worker.pause(1)
             simulation.run(1)
         settle(simulation)
+        assert simulation.handler_errors == []
         assert simulation.run_until(lambda: bool(invoices.numbers))
         assert len(invoices.numbers) == len({*invoices.numbers}), 'a number is used twice'
 
@@ -237,6 +249,8 @@ def kill_a_worker(ship: AsyncFunction, schedule: Schedule) -> None:
         simulation.clients['w1'].crash()
         settle(simulation)
         simulation.run(2)  # the killed worker's jobs return to the queue
+        check_calls(calls.values(), schedule)
+        assert simulation.handler_errors == []
         accepted = {order for order, call in calls.items() if call.error is None}
         assert simulation.run_until(lambda: accepted <= {*parcels})
         assert len(parcels) == len({*parcels}), 'a parcel is sent twice'
