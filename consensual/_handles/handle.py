@@ -100,6 +100,8 @@ class Handle:
 
         ttl: seconds after which the lease ends if this process fails.
 
+        In a loop, the command that ends one lease also opens the next, which saves a round trip.
+
         See `Node.lease`, also for the errors. A client raises `ClientClosed` for `NodeStopped`.
         """
         return self._method_caller.backend.leases.hold(ttl)

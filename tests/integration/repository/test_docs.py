@@ -17,7 +17,7 @@ from tests.support.pages import BLOCK, ROOT, follow, fragment, processes_ended, 
 DOCS = ROOT / 'docs'
 TUTORIAL = DOCS / 'tutorial' / 'testing.md'
 SIMULATOR = DOCS / 'guides' / 'simulation.md'
-INVARIANTS = DOCS / 'reference' / 'invariants.md'
+INVARIANTS = DOCS / 'reference' / 'testing.md'
 TESTED_ELSEWHERE = 'reference/sqlite.md', 'internals/file-format.md'
 """They need the file of a stopped node. See `test_storage.py` and `test_sqlite.py`."""
 
@@ -57,8 +57,10 @@ def test_one_of_three_processes_runs_the_periodic_job(folder: Path) -> None:
     page = (DOCS / 'guides' / 'leader-election.md').read_text(encoding='utf-8')
     program = BLOCK.search(page)[0]
     steps = [program]
-    for url in re.findall(r"'(http://.*?)'", program):
-        steps.append(f'```console title="{url}"\n$ python invoices.py {url} >> sent\n```')
+    steps += [
+        f'```console title="{url}"\n$ python invoices.py {url} >> sent\n```'
+        for url in re.findall(r"'(http://.*?)'", program)
+    ]
     steps += ['<!-- test: repeat -->', '```console\n$ cat sent\nsending the invoices\n```']
     follow('\n'.join(steps), folder)
 
