@@ -13,23 +13,19 @@ from consensual.testing.strategies import schedules
 
 @dataclass
 class Counter:
-    """A total. `add` returns the time from the log, on which all nodes agree."""
-
     total: int = 0
 
     @command
     def add(self, amount: int) -> float:
         self.total += amount
-        return context().time
+        return context().time  # from the log, so all nodes agree on it
 
 
 class WrongCounter(Counter):
-    """Returns the time of its host instead, which differs between nodes."""
-
     @command
     def add(self, amount: int) -> float:
         self.total += amount
-        return time.time()
+        return time.time()  # from the host, so it differs between nodes
 
 
 def check(make_counter: type[Counter], schedule: list[ScheduledFault]) -> None:
@@ -44,11 +40,10 @@ def check(make_counter: type[Counter], schedule: list[ScheduledFault]) -> None:
                 calls.append(node.call(node.machine.add(1)))
             simulation.run(0.1)
         settle(simulation)  # ends all faults, and waits for all calls
-        if not schedule:  # without faults, no call may raise
-            for call in calls:
-                call.result()
+        errors = [call.error for call in calls if call.error is not None]
+        assert schedule or not errors, errors[0]  # without faults, no call may raise
         assert simulation.leader is not None
-        assert sum(call.error is None for call in calls) <= simulation.leader.machine.total <= 50
+        assert len(calls) - len(errors) <= simulation.leader.machine.total <= 50
 
 
 @settings(max_examples=25, derandomize=True, deadline=None, database=None)
