@@ -32,7 +32,7 @@ reply after the write is durable          durability.Durability.reply_when_durab
 entries are sent while they are written   durability.Durability.send_during_write   thesis §10.2.1
 check cluster and incarnation, then term  routing.check_route                       design §4
 only empty nodes can join                 routing.is_empty                          design §4
-no campaign while it may be unreachable   state.State.can_campaign                  design §4
+a moved node campaigns once reached       addresses.note_request                    design §4
 a node that lost data stops voting        replication.lacks_acknowledged            design §4
 a non-member gets no votes                routing.check_membership                  §6
 one membership change at a time           membership.reject_change                  §6
