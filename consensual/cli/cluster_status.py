@@ -116,7 +116,8 @@ def _check_other_transport(url: URL, status: Status, objection: str) -> None:
     if is_suitable:
         return
     if members[0].scheme not in ('http', 'https'):
-        objection = f"invalid node URL '{url}': the members have URLs such as {members[0]}"
+        example = str(members[0]).removesuffix('/')
+        objection = f"invalid node URL '{url}': the members have URLs such as {example}"
     raise RequestError(objection, MISUSED)
 
 

@@ -24,6 +24,7 @@ from tests.integration.mutants.lost import LOST, NOTICED
 from tests.integration.mutants.members import MEMBERS
 from tests.integration.mutants.outcomes import OUTCOMES
 from tests.integration.mutants.overload import OVERLOAD
+from tests.integration.mutants.ports import PORTS
 from tests.integration.mutants.programs import IN_USE
 from tests.integration.mutants.progress import PROGRESS
 from tests.integration.mutants.replays import REPLAYS
@@ -72,4 +73,5 @@ TESTED = (
     *PROMPT,
     *SCHEDULED,
     *OVERLOAD,
+    *PORTS,
 )

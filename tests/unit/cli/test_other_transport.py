@@ -1,10 +1,16 @@
 """The command line operates a cluster on another transport through one port."""
 
+import asyncio
 import json
+from typing import Any
 
 import pytest
 
+from consensual.cli.cluster_status import fetch_learners
+from consensual.cli.rest_client import RestClient
+from consensual.raft import MessageKind
 from consensual.testing.free_ports import free_url
+from tests.support.waiting import until
 from tests.unit.cli.served_cluster import Output, cluster_served, consensual
 from tests.unit.http.other_transport import application, cluster_with_a_port
 
@@ -33,6 +39,28 @@ async def test_status_says_who_does_not_reach_a_member_and_why(capsys: Output) -
     shown = capsys.readouterr().out
     assert 'b has asked c: no reply (the node at bus://c is stopped)' in shown
     assert 'does not respond to b.' in shown
+
+
+async def test_progress_of_a_new_member_is_relayed() -> None:
+    may_catch_up = asyncio.Event()
+
+    class Lagging:
+        async def receive(self, *, kind: MessageKind, message: Any) -> Any:
+            if kind is MessageKind.APPEND_ENTRIES:
+                await may_catch_up.wait()
+            return await c.receive(kind=kind, message=message)
+
+    async with cluster_with_a_port(URLS) as cluster, RestClient([cluster.port]) as client:
+        a, b, c = cluster.nodes
+        await a.operations.detach_nodes([c.url])
+        await c.operations.reset()
+        cluster.network['c'] = Lagging()
+        attaching = asyncio.create_task(a.operations.attach_nodes([c.url]))
+        await until(lambda: b.status.learners)
+        learners = await fetch_learners(client)
+        may_catch_up.set()
+        await attaching
+    assert [(each['id'], each['via']) for each in learners] == [('c', 'b')]
 
 
 async def test_keys_are_written_and_read_through_the_port(capsys: Output) -> None:
