@@ -1,7 +1,6 @@
-"""The transport of docs/reference/redis-transport.md passes the suite, with a real server."""
+"""The transport of examples/redis_sender.py and redis_receiver.py passes the suite."""
 
 import asyncio
-import importlib
 import shutil
 import socket
 import subprocess
@@ -9,6 +8,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from runpy import run_path
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -22,9 +22,13 @@ from consensual.raft.interfaces import Endpoint
 from consensual.testing.conformance import TransportConformance
 from consensual.testing.conformance.transport.harness import TransportUnderTest
 from consensual.testing.free_ports import free_url
-from tests.support.pages import ROOT, blocks, environment, write_file
+from tests.support.pages import ROOT, environment
 
 pytestmark = pytest.mark.more  # needs a real server
+
+EXAMPLES = ROOT / 'examples'
+RedisSender = run_path(str(EXAMPLES / 'redis_sender.py'))['RedisSender']
+RedisReceiver = run_path(str(EXAMPLES / 'redis_receiver.py'))['RedisReceiver']
 
 
 class Server:
@@ -56,39 +60,20 @@ class Server:
 
 
 @pytest.fixture(scope='module')
-def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return a folder with the programs of the page."""
-    folder: Path = tmp_path_factory.mktemp('redis')
-    page = (ROOT / 'docs' / 'reference' / 'redis-transport.md').read_text(encoding='utf-8')
-    for language, block in blocks(page):
-        if language == 'python':
-            write_file(block, folder)
-    return folder
-
-
-@pytest.fixture(scope='module')
-def server(folder: Path) -> Iterator[Server]:
-    server = Server(folder)
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    server = Server(tmp_path_factory.mktemp('redis'))
     server.start()
     yield server
     server.stop()
-
-
-@pytest.fixture
-def transport(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Return the module `redis_transport` of the page."""
-    monkeypatch.syspath_prepend(folder)
-    yield importlib.import_module('redis_transport')
-    del sys.modules['redis_transport']
 
 
 class TestRedisTransport(TransportConformance):
     """Each sender and receiver has a client of its own, as in separate processes."""
 
     @pytest_asyncio.fixture(autouse=True)
-    async def provide_server(self, server: Server, transport: Any) -> AsyncIterator[None]:
+    async def provide_server(self, server: Server) -> AsyncIterator[None]:
         """Close the clients last: a receiver or a `send` that still runs would connect again."""
-        self.server, self.transport = server, transport
+        self.server = server
         self.clients: list[Redis] = []
         yield
         while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
@@ -106,10 +91,10 @@ class TestRedisTransport(TransportConformance):
         return self.clients[-1]
 
     def make_sender(self, url: URL) -> Any:  # noqa: ARG002
-        return self.transport.RedisSender(self.make_client())
+        return RedisSender(self.make_client())
 
     def make_receiver(self, endpoint: Endpoint) -> Any:
-        return self.transport.RedisReceiver(endpoint, self.make_client())
+        return RedisReceiver(endpoint, self.make_client())
 
     async def test_messages_arrive_after_the_server_was_restarted(self) -> None:
         """The receivers subscribe again by themselves."""
@@ -123,9 +108,7 @@ class TestRedisTransport(TransportConformance):
 
 
 @pytest.mark.asyncio
-async def test_stopped_receiver_ends_its_task_although_the_client_loses_the_cancellation(
-    transport: Any,
-) -> None:
+async def test_stop_ends_the_task_although_the_client_loses_the_cancellation() -> None:
     """Otherwise the task would go on, and the event loop could not be closed."""
     listening: asyncio.Queue[asyncio.Task[None]] = asyncio.Queue()
 
@@ -140,17 +123,16 @@ async def test_stopped_receiver_ends_its_task_although_the_client_loses_the_canc
 
     channel = AsyncMock(listen=listen)
     redis = Mock(pubsub=lambda **_: channel, pubsub_numsub=AsyncMock(return_value=[('a', 1)]))
-    receiver = transport.RedisReceiver(Mock(url=URL('redis://a')), redis)
+    receiver = RedisReceiver(Mock(url=URL('redis://a')), redis)
     await receiver.start()
     task = await listening.get()
     await receiver.stop()
     assert task.done()
 
 
-def test_program_of_the_page_works(folder: Path, server: Server) -> None:
+def test_example_cluster_works(server: Server) -> None:
     ended = subprocess.run(
-        [sys.executable, 'redis_cluster.py'],
-        cwd=folder,
+        [sys.executable, EXAMPLES / 'redis_cluster.py'],
         env=environment() | {'REDIS_URL': server.url},
         capture_output=True,
         text=True,

@@ -1,0 +1,56 @@
+"""Receives the messages of a node on a channel of a Redis server. redis://n1 is the node n1."""
+
+import asyncio
+import json
+from contextlib import suppress
+
+from redis.asyncio import Redis, RedisError
+
+from consensual import raft
+
+
+class RedisReceiver(raft.Receiver):
+    is_running = False
+
+    def __init__(self, node: raft.Endpoint, redis: Redis) -> None:
+        self._node, self._redis = node, redis
+
+    async def start(self) -> None:
+        name = f'node {self._node.url.authority}'
+        if self.is_running:
+            raise RuntimeError(f'this receiver already listens on the channel {name!r}')
+        self._channel = self._redis.pubsub(ignore_subscribe_messages=True)
+        await self._channel.subscribe(name)
+        [(_, count)] = await self._redis.pubsub_numsub(name)
+        if count > 1:  # if two receivers start at the same time, both give up
+            await self._channel.aclose()
+            raise OSError(f'another receiver listens on the channel {name!r}')
+        self.is_running = True
+        self._tasks = {asyncio.create_task(self._listen())}  # asyncio keeps no reference to them
+
+    async def stop(self) -> None:
+        if self.is_running:
+            self.is_running = False
+            while self._tasks:  # repeat, because redis-py can lose a cancellation
+                for task in self._tasks:
+                    task.cancel()
+                _, self._tasks = await asyncio.wait(self._tasks, timeout=0.1)
+            await self._channel.aclose()
+
+    async def _listen(self) -> None:
+        while True:
+            with suppress(RedisError):  # the server does not run: try again until it does
+                async for item in self._channel.listen():
+                    if self.is_running:
+                        task = asyncio.create_task(self._answer(*json.loads(item['data'])))
+                        self._tasks.add(task)
+                        task.add_done_callback(self._tasks.discard)
+            await asyncio.sleep(0.1)
+
+    async def _answer(self, replies: str, kind: int, message: object) -> None:
+        reply = None
+        with suppress(Exception):  # only this message fails
+            reply = await self._node.receive(kind=raft.MessageKind(kind), message=message)
+        with suppress(RedisError):  # messages may be lost
+            pipeline = self._redis.pipeline().rpush(replies, json.dumps(reply))
+            await pipeline.expire(replies, 60).execute()  # the sender may not wait any more
