@@ -1,58 +1,58 @@
 """Raft on the application's own port. Run one process for each address: see examples/README.md."""
 
 import asyncio
-import os
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
-from socket import socket
+from os import environ, getenv
 
-import uvicorn
 from fastapi import FastAPI
 from fastapi_receiver import RouteReceiver, router
 from fastapi_sender import RouteSender
+from fastapi_server import serve
 
 from consensual import Cluster
-from consensual.collections import Counter
+from consensual.collections import Queue
 
-app = FastAPI()
+
+async def send_mail(address: str) -> None:
+    print('a mail to', address, flush=True)
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[None]:
+    stop = asyncio.Event()
+    worker = asyncio.create_task(app.state.cluster.state.work(send_mail, stop=stop))
+    yield
+    stop.set()
+    await worker  # finishes its job, and reports it
+
+
+app = FastAPI(lifespan=lifespan)
 app.include_router(router)
 
 
-@app.get('/visits')
-async def count() -> int:
-    return await app.state.cluster.state.get()
+@app.post('/mails')
+async def add_mail(address: str) -> str:
+    await app.state.cluster.state.put(address)
+    return 'queued'
 
 
-@app.post('/visits')
-async def visit() -> int:
-    return await app.state.cluster.state.add(1)
-
-
-class Server(uvicorn.Server):
-    async def shutdown(self, sockets: list[socket] | None = None) -> None:
-        await app.state.cluster.stop()  # needs the port, to agree on a snapshot and hand over
-        await super().shutdown(sockets)
-
-
-async def serve(cluster: Cluster) -> None:
-    app.state.cluster = cluster
-    url = cluster.node.url
-    await cluster.start()  # `ready()` would wait for ever: the port is not open yet
-    try:
-        await Server(uvicorn.Config(app, url.host, url.port, access_log=False)).serve()
-    finally:
-        await cluster.stop()  # if uvicorn could not start
-
-
-async def main(url: str, peers: list[str], secret: str) -> None:
-    receiver = partial(RouteReceiver, app, secret)
+async def main(secret: str) -> None:
     async with aclosing(RouteSender(secret)) as sender:
         cluster = Cluster(
-            url, peers=peers, state=Counter(), data='visits', sender=sender, receiver=receiver
+            environ['NODE'],
+            peers=environ['PEERS'].split(),
+            state=Queue[str](),
+            data='mails',
+            sender=sender,
+            receiver=partial(RouteReceiver, app, secret),
+            bind=getenv('BIND'),  # a second port: for the command line, the dashboard and metrics
+            client_token=getenv('BIND_TOKEN'),
         )
-        await serve(cluster)
+        await serve(app, cluster, ssl_certfile=getenv('CERTIFICATE'), ssl_keyfile=getenv('KEY'))
 
 
 if __name__ == '__main__':
     with suppress(KeyboardInterrupt):  # uvicorn raises the signal again after its shutdown
-        asyncio.run(main(os.environ['NODE'], os.environ['PEERS'].split(), os.environ['SECRET']))
+        asyncio.run(main(environ['SECRET']))

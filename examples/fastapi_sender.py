@@ -27,7 +27,7 @@ class RouteSender(raft.Sender):
             async with self._session.post(url / 'raft', data=BytesIO(body)) as response:
                 return await response.json()
         except (ClientError, OSError, ValueError) as error:
-            raise raft.ReceiverUnavailable(f'no reply from {url}: {error}') from error
+            raise raft.ReceiverUnavailable(f'the call to {url} failed: {error}') from error
 
     async def aclose(self) -> None:
         await self._session.close()

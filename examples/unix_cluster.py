@@ -16,8 +16,8 @@ async def main(folder: str) -> None:
     receivers = [UnixReceiver(node) for node in nodes]
     for receiver in receivers:
         await receiver.start()
-    print('solo() returned', await nodes[0].solo())
-    print('attach_nodes() returned', await nodes[0].attach_nodes(urls[1:]))
+    await nodes[0].operations.solo()
+    await nodes[0].operations.attach_nodes(urls[1:])
     await nodes[1].execute('put', {'key': 'colour', 'value': 'red'})
     print('the third node reads', (await nodes[2].query('get', {'key': 'colour'}))['value'])
     for node, receiver in zip(nodes, receivers, strict=True):

@@ -29,7 +29,7 @@ class UnixSender(raft.Sender):
         try:
             return json.loads(await call(url.path, json.dumps([kind, message]).encode()))
         except (OSError, ValueError) as error:  # ValueError: the reply is empty
-            raise raft.ReceiverUnavailable(f'no reply from {url}: {error}') from error
+            raise raft.ReceiverUnavailable(f'the call to {url} failed: {error}') from error
 
 
 class UnixReceiver(raft.Receiver):
