@@ -46,7 +46,7 @@ async def test_progress_of_a_new_member_is_relayed() -> None:
 
     class Lagging:
         async def receive(self, *, kind: MessageKind, message: Any) -> Any:
-            if kind is MessageKind.APPEND_ENTRIES:
+            if kind is MessageKind.APPEND_ENTRIES and message.get('entries'):
                 await may_catch_up.wait()
             return await c.receive(kind=kind, message=message)
 
@@ -56,7 +56,7 @@ async def test_progress_of_a_new_member_is_relayed() -> None:
         await c.operations.reset()
         cluster.network['c'] = Lagging()
         attaching = asyncio.create_task(a.operations.attach_nodes([c.url]))
-        await until(lambda: b.status.learners)
+        await until(lambda: b.status.learners and c.status.role != 'detached')
         learners = await fetch_learners(client)
         may_catch_up.set()
         await attaching
