@@ -358,11 +358,20 @@ async def upgrade(client: RestClient, options: argparse.Namespace) -> int:
     That succeeds also if there is nothing to activate, so say what was left out, and why. See
     docs/operations/upgrades.md.
     """
-    _, before = await _fetch_versions(client)
+    cluster, before = await _fetch_versions(client)
     query: dict[str, Any] = {'ignore_replicas': 'true'} if options.ignore_replicas else {}
-    result = await client.ask(
-        'POST', '/upgrade', timeout=options.timeout, operation='true', **query
-    )
+    try:
+        result = await client.ask(
+            'POST', '/upgrade', timeout=options.timeout, operation='true', **query
+        )
+    except RequestError:
+        # The node's error names a silent member, but not how the versions of the others differ.
+        if cluster is not None and all(before.knows(it['url']) for it in cluster['members']):
+            for line in describe_laggards(
+                cluster, before, ignores_replicas=options.ignore_replicas
+            ):
+                warn(line)
+        raise
     print(printable(f'in use: {result["in_use"]}'))
     cluster, after = await _fetch_versions(client)
     if cluster is None:

@@ -140,6 +140,22 @@ async def test_upgrade_that_activates_a_part_names_the_member_that_lacks_the_res
     ]
 
 
+async def test_upgrade_that_is_refused_names_what_each_member_lacks(
+    tmp_path: Path, capsys: Output
+) -> None:
+    """One member has a misspelt flag, so neither version contains the other."""
+    async with deployed(tmp_path) as deployment:
+        await deployment.start(0, changes=['fee'])
+        await deployment.start(1, changes=['fea'])
+        assert await deployment.run('upgrade') == 3
+    *lacks, error = capsys.readouterr().err.splitlines()
+    assert sorted(lacks) == sorted(
+        f"consensual: {name} lacks the change '{flag}'"
+        for name, flag in zip(deployment.names, ('fea', 'fee'), strict=True)
+    )
+    assert 'nothing was changed' in error
+
+
 async def test_new_release_is_not_taken_for_a_new_application(
     tmp_path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:
