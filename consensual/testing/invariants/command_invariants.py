@@ -19,6 +19,9 @@ from consensual.testing.invariants.records import (
     is_run_by_built_in,
 )
 
+QUERY_HINT = '. If the command looks right: does a query, or other code, change the state?'
+"""For a state that differs although the command has used no clock or other input from outside."""
+
 
 def applied_in_order(application: Application) -> str | None:
     """Commands are applied in log order, and their times never decrease (§5.3)."""
@@ -104,7 +107,7 @@ def applied_is_the_same_everywhere(application: Application) -> str | None:
         return (
             f'is not deterministic: after {_command_text(application)} at index {index} its state '
             f'is {own}, but {other} on the first node that applied it'
-            f'{application.inputs}'
+            f'{str(application.inputs) or QUERY_HINT}'
         )
     return None
 

@@ -68,6 +68,7 @@ def test_small_attribute_beside_a_backlog_is_shown_by_place_and_values(jobs: int
 
     text = first_violation(Shop, act)
     assert "is 0 at ['stock.']['counts']['coffee'], but nothing on the first node" in text
+    assert 'does a query' in text  # the command that it names is innocent
 
 
 def test_query_that_writes_after_the_last_command_is_shown() -> None:
