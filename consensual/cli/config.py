@@ -100,7 +100,11 @@ def member_argument(text: str) -> URL:
     try:
         address_of(typed(text))
     except ValueError:
-        return node_url(text)  # raises, with the advice for the built-in transport
+        try:
+            return node_url(text)  # raises, with the advice for the built-in transport
+        except ValueError as error:
+            advice = '`consensual status --json` lists the URLs of the members'
+            raise ValueError(f'{error}. With another transport, {advice}') from None
     return URL(text)
 
 

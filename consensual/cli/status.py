@@ -142,9 +142,12 @@ def _as_json(cluster: Status, overviews: dict[str, Overview]) -> str:
     if application is not None:  # without the long descriptions of its code
         application = replace(application, methods=[], program=None, active_program=None)
     is_waiting = find_rollout(cluster, overviews).has_new_application
-    return json.dumps(
-        {**cluster, 'application': to_builtins(application), 'has_inactive_application': is_waiting}
-    )
+    members = [  # a relayed status has such a description, too
+        {name: value for name, value in member.items() if name != 'program'}
+        for member in cluster['members']
+    ]
+    additions = {'application': to_builtins(application), 'has_inactive_application': is_waiting}
+    return json.dumps({**cluster, 'members': members, **additions})
 
 
 def _as_text(cluster: Status, overviews: dict[str, Overview]) -> str:

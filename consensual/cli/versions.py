@@ -35,8 +35,9 @@ def describe_protocol(cluster: Status) -> str:
     versions = []
     for member in cluster['members']:
         found = re.match('consensual ([0-9]+)', member.get('in_use', ''))
-        # A node that is still joining knows neither the voters nor the version.
-        if found and member['voters'] and member['cluster_id'] == cluster['cluster_id']:
+        # A node that is joining or has restarted knows the version only once it knows a commit.
+        is_informed = member.get('voters') and member.get('commit_index')
+        if found and is_informed and member['cluster_id'] == cluster['cluster_id']:
             versions.append(int(found[1]))
     active = max(versions, default=RELEASE)  # a member that lags has missed the activation
     return f'protocol version {active} is still active' if active < RELEASE else ''

@@ -128,8 +128,9 @@ class Sender(_Sender):
             error = f'{url} is not a known peer of this node'
         elif self._ssl is not None and url.scheme != 'https':
             error = (
-                f'{url} is not https, but this node uses TLS only: use https URLs for all nodes. '
-                'To turn on TLS for a cluster that has data, see "Change addresses" in the manual'
+                f'{url}: it is not https, but this node uses TLS only. If the cluster has stored '
+                'that URL, see "Change addresses" in the manual. Otherwise use https URLs for all '
+                'nodes'
             )
             self._warnings.log(f'{self._url} cannot connect to {error}')
         elif len(data) > MESSAGE_LIMIT:

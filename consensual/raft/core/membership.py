@@ -205,8 +205,8 @@ def _reject_non_member(state: State, request: ChangeMembership) -> Refused | Non
     if node_id in state.latest_configuration.change.detached:
         return _rejection(
             NotMember,
-            f'{node_id} was detached by an operator, so it does not join again by itself: call '
-            'operations.attach_nodes() on a member',
+            f'{node_id} was detached by an operator, so it does not join again by itself: run '
+            '`consensual attach`, or call operations.attach_nodes() on a member',
         )
     return None
 

@@ -85,6 +85,14 @@ async def test_scheme_that_no_member_has_is_refused(change: str, capsys: Output)
     assert 'such as bus://a' in capsys.readouterr().err
 
 
+async def test_name_in_place_of_a_url_is_told_where_the_urls_are(capsys: Output) -> None:
+    async with cluster_with_a_port(URLS) as cluster:
+        assert await consensual('transfer', 'b', '--node', cluster.port) == 2
+        assert '`consensual status --json` lists' in capsys.readouterr().err
+        assert await consensual('status', '--json', '--node', cluster.port) == 0
+    assert '"bus://b"' in capsys.readouterr().out
+
+
 @pytest.mark.parametrize('url', ['htp://{}', 'http://{}/path'])
 @pytest.mark.parametrize('change', CHANGES)
 async def test_http_cluster_refuses_other_urls(change: str, url: str, capsys: Output) -> None:

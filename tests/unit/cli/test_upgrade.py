@@ -13,6 +13,7 @@ import pytest
 from consensual import Cluster, command, http
 from consensual.machines import KeyValueStore
 from consensual.raft import RELEASE, Node, communication
+from consensual.storage import MemoryStorage
 from consensual.testing.free_ports import free_url
 from tests.support.waiting import until
 from tests.unit.cli.served_cluster import Output, consensual
@@ -169,6 +170,26 @@ async def test_new_release_is_not_taken_for_a_new_application(
     assert f'{deployment.names[1]} lacks protocol version {RELEASE}\n' in capsys.readouterr().err
 
 
+async def test_node_that_knows_no_commit_yet_shows_no_protocol_version(capsys: Output) -> None:
+    """It has restarted without a snapshot, and has held no election yet."""
+    port, storage = free_url(), MemoryStorage()
+
+    def make_node() -> Node:
+        sender = communication.Sender([], {})
+        return Node.from_url(
+            'bus://a', sender=sender, processors={}, storage=storage, election_timeout=600
+        )
+
+    async with make_node() as node:
+        await node.operations.solo()
+    async with (
+        make_node() as node,
+        http.Receiver(node, host=port.host, port=port.port, accepts_peers=False),
+    ):
+        assert await consensual('status', '--node', port, '--timeout', 60) == 3
+    assert capsys.readouterr().out.splitlines()[0].endswith(', no leader')
+
+
 async def test_new_application_waits_for_a_voter_that_is_down(
     tmp_path: Path, capsys: Output
 ) -> None:
@@ -201,6 +222,9 @@ async def test_member_without_a_port_is_compared_over_the_clusters_transport(
         async with http.Receiver(new, host=port.host, port=port.port, accepts_peers=False):
             assert await consensual('status', '--node', port, '--timeout', 60) == 0
             assert await consensual('upgrade', '--node', port) == 0
+            assert await consensual('status', '--json', '--node', port, '--timeout', 60) == 0
     out, err = capsys.readouterr()
+    members = json.loads(out.splitlines()[-1])['members']
+    assert ['program' in member for member in members] == [False, False]  # it is long, and internal
     assert f'{STILL_ACTIVE} (the new one waits for old)\n' in out
     assert "old lacks the change 'fee'\n" in err

@@ -63,7 +63,6 @@ async def test_client_stays_at_the_port_although_the_leader_has_an_http_url() ->
 
 async def test_status_does_not_wait_for_a_silent_member_beyond_its_timeout() -> None:
     """Without that limit, the node would wait for two minutes."""
-
     may_reply = asyncio.Event()
 
     class Silent:
