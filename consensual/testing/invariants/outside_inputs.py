@@ -29,8 +29,7 @@ CLOCKS = {
 CONTAINERS = dict, list, set, deque, bytearray
 """Types of global variables that can be changed without an assignment."""
 
-_STANDARD_LIBRARY = sysconfig.get_path('stdlib')
-_LIBRARIES = _STANDARD_LIBRARY, str(Path(__file__).parents[2]) + os.sep
+_LIBRARIES = sysconfig.get_path('stdlib'), str(Path(__file__).parents[2]) + os.sep
 _SHARED_RANDOM = getattr(random.random, '__self__', None)  # used by all functions of `random`
 
 _first_values: dict[CodeType, dict[str, object]] = {}
@@ -83,7 +82,7 @@ class OutsideInputs:
         if event == 'call':
             code = frame.f_code
             names = frame.f_globals
-            if not code.co_filename.startswith(_STANDARD_LIBRARY):
+            if not code.co_filename.startswith(_LIBRARIES):  # their caches are no state
                 self._functions[code] = names
                 if code not in _first_values:
                     _first_values[code] = {

@@ -163,3 +163,21 @@ def test_settle_still_compares_the_final_states(*, is_restored: bool) -> None:
 def test_settle_refuses_an_unwatched_simulation_and_names_the_faster_one() -> None:
     with pytest.raises(ValueError, match='compares_states=False'):
         settle(Simulation(Shop, is_watched=False))
+
+
+def test_caches_of_the_library_are_not_taken_for_global_variables_of_a_command() -> None:
+    """They change whenever another test uses a new class."""
+
+    def act(n1: Any, n2: Any, _: Any) -> None:
+        n2.call(n2.machine.stock.look_up('coffee')).result()
+        n1.call(n1.machine.parcels.put_many(['order'])).result()
+
+    @dataclass
+    class Letter:
+        to: str
+
+    first_violation(Shop, act)
+    with Simulation(Queue[Letter]) as simulation:
+        node = simulation.start_cluster(1)[0]
+        node.call(node.machine.put(Letter('ann'))).result()
+    assert 'global variable' not in first_violation(Shop, act)
