@@ -4,6 +4,7 @@ Such inputs differ between nodes, so they are the usual reason why a command is 
 When nodes get different results, the message of the violation names the inputs that were recorded.
 """
 
+import gc
 import os
 import random
 import sys
@@ -55,11 +56,16 @@ class OutsideInputs:
         if sys.getprofile() is not None:
             yield
             return
+        # A collection would run callbacks and finalisers, which are no part of the command.
+        was_collecting = gc.isenabled()
+        gc.disable()
         sys.setprofile(self._on_event)
         try:
             yield
         finally:
             sys.setprofile(None)
+            if was_collecting:
+                gc.enable()
 
     def __str__(self) -> str:
         """Return sentences for the end of a message; '' if nothing was found."""

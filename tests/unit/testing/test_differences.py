@@ -1,5 +1,7 @@
 """A failure shows where states differ, in a few lines. `compares_states=False` saves the copies."""
 
+import gc
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
@@ -181,3 +183,22 @@ def test_caches_of_the_library_are_not_taken_for_global_variables_of_a_command()
         node = simulation.start_cluster(1)[0]
         node.call(node.machine.put(Letter('ann'))).result()
     assert 'global variable' not in first_violation(Shop, act)
+
+
+def test_callback_of_the_garbage_collector_is_not_taken_for_a_part_of_a_command() -> None:
+    """Hypothesis has such a callback, which reads a clock."""
+
+    def act(n1: Any, n2: Any, _: Any) -> None:
+        n2.call(n2.machine.look_up('coffee')).result()
+        thresholds = gc.get_threshold()
+        gc.callbacks.append(lambda *_: time.perf_counter())
+        gc.set_threshold(1, 1_000_000, 1_000_000)  # after nearly each allocation
+        try:
+            n1.call(n1.machine.deliver('tea')).result()
+            n2.ensure_linearizable().result()
+        finally:
+            gc.set_threshold(*thresholds)
+            gc.callbacks.pop()
+
+    assert 'perf_counter' not in first_violation(Stock, act)
+    assert gc.isenabled()
