@@ -6,7 +6,7 @@ effect but was recorded as not done, a stale read, and a command that was execut
 """
 
 from collections.abc import Callable, Hashable, Sequence
-from itertools import chain
+from itertools import chain, pairwise
 from math import inf
 from string import ascii_uppercase
 from typing import Any
@@ -40,16 +40,15 @@ def probable_cause(
     def call(operation: Operation) -> str:
         return f'{model.describe(operation.request)} of client {operation.client}'
 
-    for operation in reversed(not_done):
-        if operation.called < wrong.returned:
-            state, _ = model.step(states[-1], operation.request)
-            if state != states[-1] and is_right_in(state):
-                return (
-                    f'{call(operation)} took effect, but was recorded as not done. Does the '
-                    'application take OutcomeUnknown for a failure? Only ClusterError and '
-                    'CallerError mean that nothing was done, and only if no earlier attempt had an '
-                    'unknown outcome'
-                )
+    earlier = [operation for operation in not_done if operation.called < wrong.returned]
+    if effective := _effective(model, earlier, states[-1], is_right_in):
+        return (
+            f'{" and ".join(map(call, effective))} took effect, but '
+            f'{"was" if len(effective) == 1 else "were"} recorded as not done. Does the '
+            'application take OutcomeUnknown for a failure? Only ClusterError and '
+            'CallerError mean that nothing was done, and only if no earlier attempt had an '
+            'unknown outcome'
+        )
     for operation, state in zip(reversed(order), reversed(states[:-1]), strict=True):
         is_read = model.step(state, wrong.request)[0] == state
         if operation.returned < wrong.called and is_read and is_right_in(state):
@@ -67,6 +66,29 @@ def probable_cause(
             'object recognises the repetition'
         )
     return None
+
+
+def _effective(
+    model: Model[Any],
+    not_done: Sequence[Operation],
+    last: Any,
+    is_right_in: Callable[[Any], bool],
+) -> Sequence[Operation]:
+    """Return one or two of the operations whose effects explain the wrong result; () if none do.
+
+    One outage often leaves several calls without an outcome, so neighbours are tried together.
+
+    last, is_right_in: see `_superfluous`.
+    """
+    singles = [(operation,) for operation in not_done]
+    for operations in (*reversed(singles), *reversed([*pairwise(not_done)])):
+        states = [last]
+        for operation in operations:
+            states.append(model.step(states[-1], operation.request)[0])
+        all_change = all(before != after for before, after in pairwise(states))
+        if all_change and is_right_in(states[-1]):
+            return operations
+    return ()
 
 
 def _superfluous(

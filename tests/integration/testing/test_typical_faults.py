@@ -22,6 +22,7 @@ from consensual.testing import (
     schedule_faults,
     settle,
 )
+from consensual.testing.faults import Isolate
 from consensual.testing.hash_order import find_difference
 from tests.unit.testing import ticket_shop as shop
 
@@ -77,6 +78,25 @@ def sell(make_tickets: type[shop.Tickets], make_client: type[shop.Client], seed:
         assert result.is_linearizable, result
 
 
+def sell_without_replies(
+    make_tickets: type[shop.Tickets], make_client: type[shop.Client], seed: int
+) -> None:
+    """An order reaches the leader, but its node hears nothing until the call has timed out.
+
+    The random faults of `sell` bring that about in only one of twenty seeds.
+    """
+    with Simulation(make_tickets, seed=seed, timeout=0.5) as simulation:
+        node = next(each for each in simulation.start_cluster(3) if each is not simulation.leader)
+        history = History(lambda: simulation.now, outcome_of=outcome)
+        client = make_client(node.cluster)
+        node.call(history.record(0, ('buy', 1), client.buy('first', 1))).result()
+        simulation.run(0.25)
+        Isolate(node.name, 0.55, 'in').inject(simulation)
+        node.call(history.record(1, ('buy', 1), client.buy('second', 1))).result()
+        result = check(history, Orders())
+        assert result.is_linearizable, result
+
+
 def print_lists(_: type[shop.Tickets], make_client: type[shop.Client], __: int) -> None:
     """A node is paused while it prints a list, and its second page arrives after the next list."""
     delays = iter((0.0, 2.0))
@@ -126,7 +146,11 @@ FAULTS = [
     (sell, shop.GlobalVariable, r'not deterministic.* uses the global variable [\w.]*\.SOLD'),
     (sell, shop.ForgottenField, r'does snapshot\(\) return the whole state'),
     (sell, shop.HalfChange, r'raised ValueError: sold out, but has changed the state'),
-    (sell, shop.Unprotected, r'took effect too often, by \d\. Does the application repeat'),
+    (
+        sell_without_replies,
+        shop.Unprotected,
+        r'took effect too often, by \d\. Does the application repeat',
+    ),
     (
         sell,
         shop.UnknownIsFailure,
@@ -160,7 +184,9 @@ def test_fault_is_found_and_named(
     assert re.search(message, text), text
 
 
-@pytest.mark.parametrize('test', [print_lists, follow_orders, find_order_of_set])
+@pytest.mark.parametrize(
+    'test', [sell_without_replies, print_lists, follow_orders, find_order_of_set]
+)
 def test_program_without_faults_passes(test: Callable[[Any, Any, int], None]) -> None:
     """`find_order_of_set` includes `sell`."""
     test(shop.Tickets, shop.Client, 0)

@@ -366,6 +366,17 @@ def test_violation_shows_the_longest_valid_order() -> None:
     assert copy(result) == result
 
 
+def test_two_commands_that_took_effect_although_recorded_as_not_done_are_named() -> None:
+    history = [
+        done('a', 0, 1, ('add', 1), 1),
+        Operation('b', ('add', 1), NotDone('timeout'), 2, 3),
+        Operation('c', ('add', 3), NotDone('timeout'), 2, 3),
+        done('a', 4, 5, ('get',), 5),
+    ]
+    text = str(check(history, Counter()))
+    assert 'add(1) of client b and add(3) of client c took effect, but were recorded as' in text
+
+
 def test_pytest_shows_the_whole_text_of_a_violation() -> None:
     """Of a message that is not a `str`, it would show 240 characters."""
     history = [done('a', 2 * at, 2 * at + 1, ('add', 1), at + 1) for at in range(20)]
