@@ -201,7 +201,7 @@ class RestClient:
 
     def _withholds_token(self, url: URL) -> bool:
         """Return whether the token would travel in clear text, although the user has chosen TLS."""
-        has_chosen_tls = all(it.scheme == 'https' for it in self.urls)
+        has_chosen_tls = {it.scheme for it in self.urls} == {'https'}
         return self.token is not None and url.scheme != 'https' and has_chosen_tls
 
     async def _check_acceptance(self, url: URL, timeout: float) -> None:
