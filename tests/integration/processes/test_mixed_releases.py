@@ -16,6 +16,7 @@ import pytest
 from yarl import URL
 
 from consensual.cli.rest_client import RequestError, RestClient
+from consensual.raft import RELEASE
 from tests.integration.processes.cluster import (
     Cluster,
     Process,
@@ -39,14 +40,21 @@ PAUSE = 0.08
 EARLIER = [it['commit'] for number, it in read_releases().items() if number and 'commit' in it]
 """The commits of the releases whose nodes can be in one cluster with those of this one."""
 
+PROTOCOLS = {it.get('commit'): it['protocol'] for it in read_releases().values()}
+
 IN_CI = (0, 1, 2), (2, 1, 0)
 """The orders of upgrades that CI tries. Node 0 is the leader at first."""
 
 
 @pytest.fixture(scope='module', params=EARLIER)
-def previous(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Code:
-    """The code of an earlier release."""
-    commit = request.param
+def commit(request: pytest.FixtureRequest) -> str:
+    """The commit of an earlier release."""
+    return request.param
+
+
+@pytest.fixture(scope='module')
+def previous(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Code:
+    """The code of that release."""
     return code_of(commit, tmp_path_factory.mktemp(commit))
 
 
@@ -159,9 +167,12 @@ async def check_rejection(cluster: Cluster, process: Process, previous: Code) ->
     ids=str,
 )
 async def test_cluster_is_upgraded_node_by_node(
-    order: Sequence[int], previous: Code, tmp_path: Path
+    order: Sequence[int], commit: str, previous: Code, tmp_path: Path
 ) -> None:
-    """The first node goes back once, with the same files. That is impossible after the upgrade."""
+    """The first node goes back once, with the same files.
+
+    After the upgrade, that is possible only if there was no protocol version to activate.
+    """
     processes = [
         Process(url, tmp_path / f'{number}', environment=previous)
         for number, url in enumerate(free_urls(3))
@@ -176,7 +187,10 @@ async def test_cluster_is_upgraded_node_by_node(
         for number in order:
             await replace(cluster, processes[number], PRESENT)
         await cluster.client.ask('POST', '/upgrade', timeout=30)
-        await check_rejection(cluster, processes[order[0]], previous)
+        if PROTOCOLS[commit] == RELEASE:
+            await replace(cluster, processes[order[0]], previous)
+        else:
+            await check_rejection(cluster, processes[order[0]], previous)
         await replace(cluster, processes[order[0]], PRESENT)
 
 
