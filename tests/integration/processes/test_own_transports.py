@@ -8,15 +8,17 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 import pytest_asyncio
 import trustme
 from aiohttp import ClientSession
 
-from consensual.http import Client
+from consensual.http import BlockingClient, Client
 from consensual.testing.free_ports import free_url
 from tests.integration.processes.own_transport import Office
+from tests.integration.processes.program import Program, killed_at_the_end
 from tests.integration.processes.transport_cluster import (
     LIMIT,
     TOKEN,
@@ -149,12 +151,71 @@ async def test_commands_operate_the_cluster_through_one_port(
     (file,) = c.folder.glob('*.db')
     assert await consensual('storage', 'inspect', file) == 0
     assert await consensual('storage', 'verify', file) == 0
+    copy = shutil.copytree(c.folder, tmp_path / 'copy') / file.name
+    assert await consensual('storage', 'readdress', copy, c.url) == 0
     assert 'moved' in await run('storage', 'discard', file, '--url', c.url, '--timeout', 60)
 
     await a.kill()  # the port stays open without a majority
     await run('solo', '--yes')
     assert await list_members() == {b.url: 'leader'}
     await check_nobody_dialled([b])
+
+
+async def test_keys_of_a_plain_node_are_used_through_its_port(
+    tmp_path: Path, capsys: Output
+) -> None:
+    ports, exported = [free_url() for _ in range(3)], tmp_path / 'keys.jsonl'
+
+    async def run(*words: object) -> str:
+        ended = await consensual(*words, '--node', ports[-1], '--timeout', 60)
+        output = capsys.readouterr()
+        assert ended == 0, (words, output)
+        return output.out
+
+    with TemporaryDirectory() as sockets:  # the path of a socket must be short
+        urls = [f'unix://{name}{sockets}/{name}.sock' for name in 'abc']
+        command = sys.executable, '-m', 'tests.integration.processes.unix_store'
+        nodes = [
+            Program([*command, port.port, url, *urls])
+            for port, url in zip(ports, urls, strict=True)
+        ]
+        async with killed_at_the_end(*nodes, timeout=600):
+            await asyncio.gather(*(node.start() for node in nodes))
+            await run('status', '--wait', 3)
+            await run('kv', 'put', 'a', 1)
+            await run('kv', 'cas', 'a', 2, '--expected', 1)
+            exported.write_text(await run('kv', 'export'))
+            await run('kv', 'delete', 'a')
+            assert await run('kv', 'range') == ''
+            await run('kv', 'import', exported)
+            assert await run('kv', 'get', 'a') == '2\n'
+            await run('bench', '--seconds', 0.2)
+
+
+async def test_clients_watch_and_work_through_a_port(members_with_ports: list[Member]) -> None:
+    ports = [members_with_ports[-1].port]
+
+    def take_one() -> int:
+        with (
+            BlockingClient(ports, token=TOKEN, timeout=60) as client,
+            client.object(Office).jobs.take() as job,
+        ):
+            return job
+
+    async with asyncio.timeout(LIMIT), Client(ports, token=TOKEN, timeout=60) as client:
+        office, stop = client.object(Office), asyncio.Event()
+
+        async def write(job: int) -> None:
+            await office.write([job])
+            stop.set()
+
+        await office.jobs.put_many([1, 2])
+        assert await asyncio.to_thread(take_one) == 1
+        results = aiter(client.watch(office.read))
+        assert await anext(results) == []
+        await office.jobs.work(write, stop=stop)
+        assert await anext(results) == [2]
+    await check_nobody_dialled(members_with_ports)
 
 
 async def test_client_survives_the_kill_of_its_node(members_with_ports: list[Member]) -> None:
