@@ -14,6 +14,7 @@ from yarl import URL
 from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
+from consensual.testing.free_ports import free_url
 from consensual.tls import TLS
 from tests.support.cluster import Cluster
 from tests.unit.cli.served_cluster import Output, consensual
@@ -102,8 +103,9 @@ async def test_disconnected_client_is_not_refused(capsys: Output) -> None:
 
 
 @asynccontextmanager
-async def member_without_tls(tokens: list[str | None]) -> AsyncIterator[URL]:
-    """Serve a member that rejects all requests, and notes their tokens; yield its URL."""
+async def member_without_tls(url: URL) -> AsyncIterator[list[str | None]]:
+    """Serve a member that rejects all requests; yield the list of their tokens."""
+    tokens: list[str | None] = []
 
     async def reject(request: web.Request) -> web.Response:
         tokens.append(request.headers.get('Authorization'))
@@ -111,8 +113,8 @@ async def member_without_tls(tokens: list[str | None]) -> AsyncIterator[URL]:
 
     app = web.Application()
     app.router.add_route('*', '/{path:.*}', reject)
-    async with TestServer(app) as server:
-        yield server.make_url('/')
+    async with TestServer(app, port=url.port):
+        yield tokens
 
 
 @pytest.mark.parametrize('is_named', [False, True])
@@ -122,9 +124,9 @@ async def test_member_without_tls_gets_the_token_only_if_the_user_has_named_an_h
     write_certificates(tmp_path)
     pem, ca, token = tmp_path / 'our.pem', tmp_path / 'ca.pem', tmp_path / 'token'
     token.write_text('a-token-that-is-long-enough')
-    tokens: list[str | None] = []
+    stored = free_url()
     context = TLS(pem, pem, ca, mutual=False).server_context()
-    async with member_without_tls(tokens) as stored, served_with(context, stored) as url:
+    async with served_with(context, stored) as url, member_without_tls(stored) as tokens:
         nodes = ('--node', url, '--node', stored) if is_named else ('--node', url)
         await consensual('status', *nodes, '--tls-ca', ca, '--token-file', token)
     assert {*tokens} == {'Bearer a-token-that-is-long-enough' if is_named else None}
