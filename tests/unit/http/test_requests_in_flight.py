@@ -14,7 +14,7 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from consensual.http import Client, Receiver, Sender
 from consensual.http.client.protocol import OpenSession, Result, Status
-from consensual.http.receiver import RequestsInFlight
+from consensual.http.draining import RequestsInFlight
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
 from tests.unit.http.serving import answer_of
