@@ -23,8 +23,7 @@ from tests.support.pages import ROOT
 from tests.support.servers import stop_accepting
 from tests.support.waiting import until
 
-SENDER = run_path(str(ROOT / 'examples' / 'fastapi_sender.py'))
-RECEIVER = run_path(str(ROOT / 'examples' / 'fastapi_receiver.py'))
+EXAMPLE = run_path(str(ROOT / 'examples' / 'fastapi_cluster.py'))
 SECRET = 'melon'  # noqa: S105 - of this test
 MESSAGE = json.dumps([KIND, {}]).encode()
 
@@ -37,7 +36,7 @@ class Server(uvicorn.Server):
 @asynccontextmanager
 async def application(url: URL) -> AsyncIterator[FastAPI]:
     app = FastAPI()
-    app.include_router(RECEIVER['router'])
+    app.include_router(EXAMPLE['router'])
     config = uvicorn.Config(app, log_config=None, ws='none', timeout_graceful_shutdown=1)
     server = Server(config)
     with socket.create_server(('127.0.0.1', url.port)) as listener:
@@ -60,13 +59,13 @@ class TestRouteTransport(TransportConformance):
             yield
 
     def make_sender(self, _url: URL) -> Any:
-        return SENDER['RouteSender'](SECRET)
+        return EXAMPLE['RouteSender'](SECRET)
 
     async def make_receiver(self, endpoint: Endpoint) -> Any:
         url = endpoint.url
         if url not in self.applications:
             self.applications[url] = await self.stack.enter_async_context(application(url))
-        return RECEIVER['RouteReceiver'](self.applications[url], SECRET, endpoint)
+        return EXAMPLE['RouteReceiver'](self.applications[url], SECRET, endpoint)
 
     async def release(self, sender: Any) -> None:
         await sender.aclose()
@@ -76,8 +75,8 @@ class TestRouteTransport(TransportConformance):
 @pytest.mark.parametrize(
     ('secret', 'body', 'size', 'status'),
     [
-        (SECRET, MESSAGE, RECEIVER['BODY_LIMIT'], 200),
-        (SECRET, MESSAGE, RECEIVER['BODY_LIMIT'] + 1, 413),
+        (SECRET, MESSAGE, EXAMPLE['BODY_LIMIT'], 200),
+        (SECRET, MESSAGE, EXAMPLE['BODY_LIMIT'] + 1, 413),
         (None, MESSAGE, 0, 403),
         ('mélon', MESSAGE, 0, 403),
         (SECRET, b'7', 0, 400),
@@ -93,6 +92,6 @@ async def test_only_a_valid_request_reaches_the_node(
     node = FakeNode(free_url(), echo)
     headers = {} if secret is None else {'Authorization': f'Bearer {secret}'}
     async with application(node.url) as app, ClientSession(headers=headers) as session:
-        RECEIVER['RouteReceiver'](app, SECRET, node).start()
+        EXAMPLE['RouteReceiver'](app, SECRET, node).start()
         async with session.post(node.url / 'raft', data=without_length()) as response:
             assert (response.status, bool(node.arrived)) == (status, status == 200)

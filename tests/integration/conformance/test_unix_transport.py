@@ -1,4 +1,4 @@
-"""A rule that the suite cannot check for `examples/unix_transport.py` without its wire format."""
+"""A rule that the suite cannot check for the Unix socket example without its wire format."""
 
 import asyncio
 import json
@@ -17,7 +17,7 @@ from tests.support.pages import ROOT
 @pytest.mark.skipif(sys.platform == 'win32', reason='Unix sockets are needed')
 @pytest.mark.asyncio
 async def test_message_that_ends_after_stop_does_not_reach_the_node() -> None:
-    example = run_path(str(ROOT / 'examples' / 'unix_transport.py'))
+    example = run_path(str(ROOT / 'examples' / 'unix_sockets' / 'unix_transport.py'))
     with TemporaryDirectory() as folder:  # `tmp_path` can be too long for a socket
         node = FakeNode(URL(f'unix://a{folder}/a.sock'), echo)
         receiver = example['UnixReceiver'](node)

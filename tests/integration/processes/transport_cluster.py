@@ -47,7 +47,8 @@ class Member:
             url,
             *urls,
         ]
-        self._environment = os.environ | {'PYTHONPATH': f'{packages}:{ROOT / "examples"}'}
+        paths = packages, ROOT / 'examples', ROOT / 'examples' / 'unix_sockets'
+        self._environment = os.environ | {'PYTHONPATH': os.pathsep.join(map(str, paths))}
         if has_port:
             self._environment |= {'BIND': self.port.authority, 'BIND_TOKEN': TOKEN}
 

@@ -14,7 +14,7 @@ from tests.support.pages import ROOT
 
 
 async def main(port: str, url: str, *peers: str) -> None:
-    example = runpy.run_path(str(ROOT / 'examples' / 'unix_transport.py'))
+    example = runpy.run_path(str(ROOT / 'examples' / 'unix_sockets' / 'unix_transport.py'))
     sender = example['UnixSender']()
     node = Node.from_url(url, sender=sender, state_machine=KeyValueStore(), peers=peers)
     await example['UnixReceiver'](node).start()

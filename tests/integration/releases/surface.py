@@ -32,7 +32,11 @@ SPECIAL = re.compile(r'__(a?(enter|exit|iter|next)|await|call|len|getitem|contai
 
 def find_public_paths(checkout: Path) -> list[str]:
     """Return what the reference shows, the packages of that, and what the manual imports."""
-    files = checkout / 'README.md', *checkout.glob('docs/*/*.md'), *checkout.glob('examples/*.py')
+    files = (
+        checkout / 'README.md',
+        *checkout.glob('docs/*/*.md'),
+        *checkout.glob('examples/**/*.py'),
+    )
     text = '\n'.join(file.read_text(encoding='utf-8') for file in files)
     shown = re.findall(r'^::: (\S+)', text, re.MULTILINE)
     paths = {'consensual', *shown, *('.'.join(path.split('.')[:2]) for path in shown)}

@@ -1,4 +1,4 @@
-"""The SQLite database of examples/foreign_parts.py is the same after a snapshot and a restart."""
+"""The SQLite database in the examples is the same after a snapshot and a restart."""
 
 from pathlib import Path
 from random import Random
@@ -13,7 +13,7 @@ from tests.support.pages import ROOT
 from tests.unit.objects.clusters import one_node
 
 with patch('consensual.register_type'):  # its conversion of arrays would reach the other tests
-    Database = run_path(str(ROOT / 'examples' / 'foreign_parts.py'))['Database']
+    Database = run_path(str(ROOT / 'examples' / 'foreign_types' / 'foreign_parts.py'))['Database']
 
 
 async def run_node(folder: Path, script: str) -> Any:

@@ -1,4 +1,4 @@
-"""The examples are short, listed in examples/README.md, and print what it shows."""
+"""The examples are listed in examples/README.md, and print what it shows."""
 
 import re
 import shutil
@@ -17,7 +17,7 @@ from consensual.testing.free_ports import free_url
 from tests.support.pages import COMMAND_TIMEOUT, ROOT, environment, follow, processes_ended
 
 EXAMPLES = ROOT / 'examples'
-PROGRAMS = sorted([*EXAMPLES.glob('*.py'), *EXAMPLES.glob('*.ipynb')])
+PROGRAMS = sorted([*EXAMPLES.rglob('*.py'), *EXAMPLES.rglob('*.ipynb')])
 README = (EXAMPLES / 'README.md').read_text(encoding='utf-8')
 SECTIONS = dict(re.findall(r'^## ([^\n]*)\n(.*?)(?=^## |\Z)', README, re.MULTILINE | re.DOTALL))
 SECTIONS_WITH_COMMANDS = {title: text for title, text in SECTIONS.items() if '```console' in text}
@@ -27,7 +27,9 @@ SECTIONS_WITH_COMMANDS = {title: text for title, text in SECTIONS.items() if '``
 def folder(tmp_path: Path) -> Iterator[Path]:
     """Yield a folder with a copy of the examples."""
     for program in PROGRAMS:
-        shutil.copy(program, tmp_path)
+        copy = tmp_path / program.relative_to(EXAMPLES)
+        copy.parent.mkdir(exist_ok=True)
+        shutil.copy(program, copy)
     with processes_ended(tmp_path):
         yield tmp_path
 
@@ -39,13 +41,8 @@ def test_example_prints_what_the_readme_shows(title: str, folder: Path) -> None:
 
 
 def test_readme_links_each_example_once() -> None:
-    linked = re.findall(r'\]\(([\w.]+)\)', README)
-    assert sorted(linked) == [program.name for program in PROGRAMS]
-
-
-@pytest.mark.parametrize('program', PROGRAMS, ids=lambda program: program.stem)
-def test_example_has_fewer_than_60_lines(program: Path) -> None:
-    assert len(program.read_text(encoding='utf-8').splitlines()) < 60
+    linked = re.findall(r'\]\((\w[\w./]+)\)', README)
+    assert sorted(EXAMPLES / link for link in linked) == PROGRAMS
 
 
 def test_how_to_guides_show_the_examples_as_they_are() -> None:

@@ -21,7 +21,7 @@ from tests.support.pages import BLOCK, ROOT
 
 DOCS = ROOT / 'docs'
 PAGES = [*DOCS.rglob('*.md'), *ROOT.glob('*.md'), ROOT / 'examples' / 'README.md']
-MODULES = [*(ROOT / 'consensual').rglob('*.py'), *(ROOT / 'examples').glob('*.py')]
+MODULES = [*(ROOT / 'consensual').rglob('*.py'), *(ROOT / 'examples').rglob('*.py')]
 DEPLOYMENTS = sorted((ROOT / 'deploy').glob('*.yml'))
 
 PUBLIC = 'collections', 'http', 'machines', 'objects', 'raft', 'storage', 'testing'

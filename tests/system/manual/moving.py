@@ -70,7 +70,7 @@ async def check(url: str) -> None:
 
 async def node(bind: str, directory: str, url: str, *peers: str) -> None:
     stop = await_sigterm()
-    transport = runpy.run_path(str(ROOT / 'examples' / 'unix_transport.py'))
+    transport = runpy.run_path(str(ROOT / 'examples' / 'unix_sockets' / 'unix_transport.py'))
     cluster = Cluster(
         url,
         peers=peers,
