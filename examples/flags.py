@@ -1,4 +1,4 @@
-"""Each process learns of a changed flag at once, without polling: see examples/README.md."""
+"""Each process sees a flag change immediately, without polling: see examples/README.md."""
 
 import asyncio
 import os
@@ -9,7 +9,7 @@ from consensual.collections import Dict
 
 async def main(url: str, peers: list[str]) -> None:
     async with Cluster(url, peers=peers, state=Dict[str, str](), data='flags') as cluster:
-        # The present value comes first. A value may be skipped, but the newest one never is.
+        # The current value comes first. A value may be skipped, but the newest one never is.
         colours = cluster.watch(cluster.state.get, 'colour')
         while True:
             try:

@@ -37,7 +37,7 @@ async def main() -> None:
     a, b, c = (Cluster(url, peers=PEERS, state=Books(), data=None) for url in PEERS)
     await asyncio.gather(a.start(), b.start(), c.start())
     calls = []
-    for cluster in (a, b):  # usually, each of them is in a process of its own
+    for cluster in (a, b):  # normally, each runs in its own process
         call = cluster.run_exclusively('books', partial(add_line, cluster), every=0.1, ttl=1)
         calls.append(asyncio.create_task(call))
         await asyncio.sleep(0.1)

@@ -1,4 +1,4 @@
-"""Two parts with objects that consensual cannot store by itself: of numpy and of SQLite."""
+"""Two parts with objects that consensual cannot store natively: a numpy array and a database."""
 
 import sqlite3
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Replicates Pydantic models and foreign_parts.py. Each run goes on from the last snapshot."""
+"""Replicates Pydantic models and foreign_parts.py. Each run resumes from the last snapshot."""
 
 import asyncio
 from dataclasses import dataclass, field
