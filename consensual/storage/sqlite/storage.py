@@ -113,11 +113,11 @@ class SQLiteStorage:
         While a node uses the file, and after the node was killed, there is also a write-ahead
         log, `<path>-wal`. The two belong together: copy, move and keep both. If the path is a
         symbolic link, the log is beside its target, as `<target>-wal` (except on Windows).
-    inline_writes: while the disk is fast, carry out small writes on the thread of the event loop.
-        That lowers the latency of a single writer. But a disk that stalls then blocks the whole
-        event loop until that write ends, so a leader loses its leadership. After one slow write,
-        the storage goes back to its thread until the disk has been fast for 10 s. Has no effect
-        while the event loop has several open storages.
+    inline_writes: perform small writes on the event loop's thread while the disk is fast. This
+        saves a thread switch, but the benchmarks show no gain, so measure first. A stalled disk
+        blocks the whole event loop until the write ends, so a leader loses its leadership. After
+        one slow write, the storage returns to its own thread until the disk has been fast for 10 s.
+        Has no effect while the event loop has several open storages.
 
     If the files are removed while they are open, their data is written to the path again, and all
     further writes fail.
