@@ -61,8 +61,8 @@ COMPACTED = (
         'sessions_are_not_restored',
         Edit(
             APPLIER,
-            '= image.sessions, image.schedule',
-            '= Sessions(), image.schedule',
+            'image.sessions, image.schedule',
+            'Sessions(), image.schedule',
         ),
         'client sessions are part of a snapshot (thesis §6.3)',
         200,

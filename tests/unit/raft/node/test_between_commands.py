@@ -50,7 +50,9 @@ class WordList:
 
 def make_applier(machine: WordList) -> Applier:
     failures: list[ConsensualError] = []
-    applier = Applier(machine.processors, machine, logging.getLogger(__name__), failures.append)
+    applier = Applier(
+        'a', machine.processors, machine, logging.getLogger(__name__), failures.append
+    )
     applier.start(asyncio.get_running_loop())
     return applier
 

@@ -428,6 +428,17 @@ def test_learner_is_dropped_at_the_timeout_of_the_request():
     assert 'longer timeout' in core.state.latest_configuration.change.failure
 
 
+def test_retry_does_not_move_a_deadline_that_has_passed():
+    """Both happen once a heartbeat, so a retry can precede every check of the deadline."""
+    core = leader_with_learner()
+    name = core.state.latest_configuration.change.request
+    retry = ChangeMembership(core.to_itself(), request=name, attach=[address('d')], timeout=0.001)
+    core.ask(retry)
+    core.clock.now += 0.01
+    core.ask(retry)
+    assert core.state.configuration == configuration('abc')
+
+
 def leader_with_silent_learner() -> Core:
     """Return core a, the leader of b and c, with two learners.
 

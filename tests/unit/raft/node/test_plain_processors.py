@@ -1,0 +1,285 @@
+"""Handlers that nothing can undo run each command once, even if their node erases its log."""
+
+import asyncio
+import logging
+from types import SimpleNamespace
+
+import pytest
+
+from consensual.raft import MessageKind, ReceiverUnavailable
+from tests.support.cluster import Cluster, delay, urls_of
+from tests.support.ledger import LedgerWithoutSnapshots
+from tests.support.limits import set_limits
+from tests.support.marks import in_virtual_time
+
+pytestmark = in_virtual_time
+
+NUMBERS = [*range(12)]
+
+
+@pytest.fixture(autouse=True)
+def join_entry_by_entry(monkeypatch):
+    set_limits(monkeypatch, attach_timeout=1, message_limit=1, in_flight_limit=1)
+
+
+class Journal(LedgerWithoutSnapshots):
+    """Also has a timer, and a command that records its whole context."""
+
+    def __init__(self):
+        super().__init__()
+        self.processors['later'] = lambda seconds, *, context: context.call_later(seconds, 'look')
+
+    def look(self, _, *, context):
+        self.entries.append(context)
+
+
+def plain(journal):
+    return {'state_machine': None, 'processors': journal.processors}
+
+
+def beside_a_machine(journal):
+    return {'state_machine': journal, 'processors': {'audit': repr}}
+
+
+def without_reset(journal):
+    return {'state_machine': SimpleNamespace(processors=journal.processors)}
+
+
+class Joins(Cluster):
+    """`a` has applied `NUMBERS` in a cluster of its own. `b` and `c` are empty."""
+
+    def __init__(self, kind=plain):
+        super().__init__('', idle='abc')
+        self.kind = kind
+
+    def make(self, name, **options):
+        journal = self.ledgers[name] = Journal()
+        return super().make(name, **self.kind(journal), **options)
+
+    async def __aenter__(self):
+        await super().__aenter__()
+        await self['a'].operations.solo()
+        await self.add('a', NUMBERS)
+        return self
+
+    def seen(self, name):
+        return self.ledgers[name].entries
+
+    def problems(self, name):
+        return [it.kind for it in self[name].problems() if it.kind in ('history', 'replay')]
+
+    async def add(self, name, numbers):
+        for number in numbers:
+            await self[name].execute('add', number)
+
+    def cut_at(self, count):
+        """Cut `b` off once it knows that the log is committed up to there."""
+
+        async def until_reached(deliver):
+            if self['b'].status.commit_index < count:
+                reply = await deliver()
+                if self['b'].status.commit_index < count:
+                    return reply
+            raise ReceiverUnavailable('the link is cut')
+
+        self.network.cut_off('b', fault=until_reached)
+
+    async def interrupt(self, count=8):
+        """Let a join of `b` fail at that index, and wait until it has erased its log."""
+        self.cut_at(count)
+        assert 'was dropped' in await self['a'].attach_nodes(urls_of('b'))
+        self.network.heal()
+        await self.until(lambda: self['b'].status.last_index == 0)
+
+    async def attach(self, by='a'):
+        await self[by].operations.attach_nodes(urls_of('b'))
+        await self['b'].ensure_linearizable()
+
+    async def fork(self):
+        """Let `c` start a cluster with the log that `a` has now."""
+        await self['a'].operations.attach_nodes(urls_of('c'))
+        await self['c'].operations.leave()
+        await self['c'].operations.solo()
+
+
+@pytest.mark.parametrize('kind', [plain, beside_a_machine, without_reset])
+async def test_dropped_learner_skips_what_it_has_applied(kind):
+    async with Joins(kind) as cluster:
+        await cluster.interrupt()
+        assert 0 < len(cluster.seen('b')) < len(NUMBERS)
+        await cluster.attach()
+        assert (cluster.seen('b'), cluster.problems('b')) == (NUMBERS, [])
+
+
+async def test_state_machine_with_reset_starts_again():
+    async with Joins(lambda journal: {'state_machine': journal}) as cluster:
+        await cluster.interrupt()
+        assert cluster.seen('b') == []
+        await cluster.attach()
+        assert (cluster.seen('b'), cluster.ledgers['b'].resets) == (NUMBERS, 1)
+
+
+@pytest.mark.parametrize('second', [5, 8, 11])
+async def test_join_can_be_interrupted_again(second):
+    async with Joins() as cluster:
+        await cluster.interrupt(8)
+        await cluster.interrupt(second)
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
+
+
+async def test_node_can_be_stopped_while_it_compares_the_logs():
+    async with Joins() as cluster:
+        await cluster.interrupt(8)
+        cluster.cut_at(5)
+        attaching = asyncio.create_task(cluster.attach())
+        await cluster.until(lambda: cluster['b'].status.commit_index == 5)
+        await cluster['b'].stop()
+        await cluster['b'].start()
+        cluster.network.heal()
+        await attaching
+        assert cluster.seen('b') == NUMBERS
+
+
+@pytest.mark.parametrize('returns_early', [True, False])
+async def test_batch_continues_after_the_handler_that_ran_during_the_erasure(returns_early):
+    async with Joins() as cluster:
+        a, gate = cluster['a'], cluster.ledgers['b'].gate
+        actions = 'add', 'add when open', 'add', 'look'
+        await asyncio.gather(*(a.execute(action, action) for action in actions))
+        gate.clear()
+        await cluster.interrupt(a.status.commit_index - 3)
+        assert cluster.seen('b') == [*NUMBERS, 'add']
+        if returns_early:
+            gate.set()
+        await a.operations.attach_nodes(urls_of('b'))
+        gate.set()
+        await cluster['b'].execute('look')
+        assert cluster.seen('b') == cluster.seen('a')
+
+
+async def test_timers_and_the_context_of_later_commands_are_kept():
+    async with Joins() as cluster:
+        a = cluster['a']
+        await a.operations.attach_nodes(urls_of('c'))
+
+        async def cause_downtime():
+            cluster.network.cut_off('c')
+            await cluster.until(lambda: not cluster.leaders)
+            cluster.network.heal()
+            await a.ensure_linearizable()
+
+        await cause_downtime()
+        await asyncio.gather(a.execute('later', 10), a.execute('look'))  # a batch
+        await cause_downtime()
+        await cluster.interrupt(a.status.commit_index)
+        assert len(cluster.seen('a')) == len(NUMBERS) + 1
+        await cluster.attach()
+        await cluster.until(lambda: len(cluster.seen('a')) == len(NUMBERS) + 2)
+        await cluster['b'].ensure_linearizable()
+        before, after = cluster.seen('a')[-2:]
+        assert 0 < before.downtime < after.downtime
+        assert cluster.seen('b') == cluster.seen('a')
+
+
+async def test_command_that_failed_only_on_this_node_stays_reported():
+    async with Joins() as cluster:
+        a = cluster['a']
+        cluster.ledgers['b'].gate = SimpleNamespace(wait=None, set=list)  # the handler will raise
+        await a.execute('add when open', 'lost')
+        index = a.status.commit_index
+        await cluster.until(lambda: a.status.commit_index > index)  # the record of its success
+        await cluster.add('a', NUMBERS)
+        await cluster.interrupt(a.status.commit_index)
+        await cluster.attach()
+        assert cluster.problems('b') == ['replay']
+
+
+@pytest.mark.parametrize('call', ['reset', 'detach'])
+async def test_requested_reset_starts_from_the_first_command(call):
+    async with Joins() as cluster:
+        await cluster.interrupt()
+        await getattr(cluster['b'].operations, call)()
+        cluster.seen('b').clear()
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
+
+
+async def test_erasure_after_a_requested_one_is_not_requested():
+    async with Joins() as cluster:
+        await cluster['b'].operations.reset()
+        await cluster.interrupt()
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
+
+
+async def test_history_that_differs_only_after_the_last_command_is_the_same():
+    async with Joins() as cluster:
+        await cluster.fork()
+        await cluster['a'].operations.solo()
+        await cluster.interrupt(cluster['a'].status.commit_index)
+        await cluster.attach(by='c')
+        assert (cluster.seen('b'), cluster.problems('b')) == (NUMBERS, [])
+
+
+async def test_learner_that_has_applied_no_command_can_join_any_cluster():
+    async with Joins() as cluster:
+        await cluster.interrupt(3)  # the entry that opens a session
+        await cluster['c'].operations.solo()
+        await cluster.add('c', [100])
+        await cluster.attach(by='c')
+        assert (cluster.seen('b'), cluster.problems('b')) == ([100], [])
+
+
+@pytest.mark.parametrize('own', [[], [*range(200, 220)]], ids=['shorter', 'longer'])
+async def test_other_history_is_replayed_and_reported_until_a_reset(own, caplog):
+    async with Joins() as cluster:
+        b, lost = cluster['b'], [*range(100, 110)]
+        await cluster.fork()
+        await cluster.add('a', lost)
+        await cluster.add('c', own)
+        await cluster.interrupt(cluster['a'].status.commit_index)
+        await cluster.attach(by='c')
+        assert cluster.seen('b') == NUMBERS + lost + NUMBERS + own
+        (problem,) = (it for it in b.problems() if it.kind == 'history')
+        errors = [it.getMessage() for it in caplog.records if it.levelno == logging.ERROR]
+        assert errors == [str(problem)]
+        await b.operations.leave()
+        await b.stop()
+        await b.start()  # the processors still have their state
+        assert cluster.problems('b') == ['history']
+        await b.operations.reset()
+        assert cluster.problems('b') == []
+
+
+async def test_state_machine_beside_processors_is_reset_for_another_history():
+    async with Joins(beside_a_machine) as cluster:
+        await cluster.interrupt()
+        await cluster['b'].operations.solo()
+        await cluster.add('b', [100])
+        assert (cluster.seen('b'), cluster.problems('b')) == ([100], ['history'])
+
+
+async def test_voter_with_an_old_copy_skips_what_it_has_replayed():
+    async with Joins() as cluster:
+        old = cluster.storages['a'].copy_after_crash()
+        await cluster['a'].operations.attach_nodes(urls_of('bc'))
+        await cluster['a'].operations.transfer_leadership(cluster['b'].url)
+        await cluster.add('a', [100])
+        cluster.crash('a')
+        cluster.network.cut_off('a')
+        await cluster.make('a', storage=old).start()
+        await cluster.until(lambda: cluster.seen('a') == NUMBERS)
+        cluster.network.heal()
+        await cluster.until(lambda: 100 in cluster.seen('a'))
+        assert (cluster.seen('a'), cluster.problems('a')) == ([*NUMBERS, 100], [])
+
+
+async def test_slow_join_names_the_timeout_that_lets_it_finish():
+    async with Joins() as cluster:
+        cluster.network.add(delay(0.08), kinds=[MessageKind.APPEND_ENTRIES])
+        assert 'attach_nodes(timeout=' in await cluster['a'].attach_nodes(urls_of('b'), timeout=1)
+        assert cluster.seen('b')
+        await cluster.until(lambda: cluster['b'].status.last_index == 0)
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
