@@ -19,6 +19,7 @@ SLOWER = (
     'applies_every_copy',
     'chunks_are_deleted_while_they_are_sent',
     'client_resends_under_a_new_number',
+    'dropped_learner_starts_again',
     'end_of_a_lease_drops_its_job',
     'failed_attempt_blocks_its_line',
     'learners_decide',
