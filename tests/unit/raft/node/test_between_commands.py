@@ -180,7 +180,7 @@ async def test_restore_and_reset_wait_for_the_running_command() -> None:
     machine.processor_result = asyncio.get_running_loop().create_future()
     applier.add_committed(6, [say_command(1, 'again')])
     applier.run()
-    applier.reset()
+    applier.reset(is_requested=True)
     assert machine.words == ['other', 'again']
     machine.processor_result.set_result(None)
     await until(lambda: not machine.words)
