@@ -245,3 +245,13 @@ async def test_migration_fails_if_a_hook_returns_a_coroutine(tmp_path: Any) -> N
         await back_up(cluster, tmp_path)
     with pytest.raises(ValueError, match='check has returned a coroutine'):
         migrate(tmp_path, Checked())
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_warning_of_a_dropped_call_names_the_method() -> None:
+    async with one_node(site := Site()) as cluster:
+        proxy = cluster.object(Site)
+        for add in site.admins.add, proxy.admins.add, with_timeout(site.admins.add, 1):
+            with pytest.warns(RuntimeWarning, match=r"coroutine 'Set\.add' was never awaited"):
+                add('ann')
