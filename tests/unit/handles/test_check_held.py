@@ -1,8 +1,9 @@
 """A thread learns by `check_held` that its lock, lease or job is lost, and the log says so."""
 
 import asyncio
+import signal
 import threading
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from math import inf, nan
 
@@ -223,3 +224,75 @@ async def test_async_block_serves_its_thread_and_never_blocks_its_event_loop():
 def test_invalid_seconds_are_refused(seconds):
     with pytest.raises(InvalidParameters):
         check_held(seconds)
+
+
+def test_lock_that_nothing_refers_to_is_released_with_a_warning(cluster, caplog):
+    loop = cluster.object().find_loop()
+    clock = loop.time
+    start_thread(lambda: ExitStack().enter_context(cluster.lock('x', ttl=TTL))).result(LIMIT)
+    cluster.object().find_loop()  # the event loop has set the timer of its next check
+    loop.time = lambda: clock() + TTL / 2
+    with cluster.lock('x', ttl=TTL):
+        pass
+    assert caplog.text.count('nothing refers to it') == 1
+
+
+def call_in_task_group(function, *arguments):
+    async def call():
+        function(*arguments)
+
+    async def main():
+        async with asyncio.TaskGroup() as group:
+            group.create_task(call())
+
+    asyncio.run(main())
+
+
+def test_loss_in_a_task_group_is_no_failure_of_the_job(cluster, caplog, monkeypatch):
+    tokens = []
+
+    def job(token):
+        tokens.append(token)
+        if len(tokens) == 1:
+            pause(cluster)
+            call_in_task_group(check_held)
+
+    monkeypatch.setattr(jobs, 'FIRST_PAUSE', 0)
+    cluster.run_exclusively('x', job, ttl=TTL)
+    assert len(tokens) == 2
+    assert "the job 'x' failed" not in caplog.text
+
+
+def test_signal_in_a_task_group_ends_the_job_for_good(cluster):
+    signals = [signal.SIGTERM]
+
+    def exceed_time_limit(*_):
+        raise TimeoutError
+
+    def job(_):
+        if signals:
+            call_in_task_group(signal.raise_signal, signals.pop())
+
+    former = signal.signal(signal.SIGTERM, exceed_time_limit)
+    try:
+        with pytest.raises(ExceptionGroup):
+            cluster.run_exclusively('x', job, ttl=TTL)
+    finally:
+        signal.signal(signal.SIGTERM, former)
+
+
+def test_loss_is_raised_if_a_task_of_the_body_takes_it_for_a_timeout():
+    async def request():
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(TTL)
+        raise TimeoutError
+
+    async def hold():
+        async with node.cluster.lock('x', ttl=5), asyncio.TaskGroup() as group:
+            group.create_task(request())
+            node.pause(10)
+
+    with Simulation(Office, heartbeat=1) as simulation:
+        [node] = simulation.start_cluster(1)
+        with pytest.raises(LockLost):
+            node.call(hold()).result()

@@ -1,5 +1,7 @@
 """A lock, a lease or a permit is for one `async with`. A second one says so."""
 
+import asyncio
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -42,3 +44,14 @@ async def test_decorated_function_gets_a_new_block_for_each_call(open_block: Any
             return 2 * number
 
         assert [await double(1), await double(2)] == [2, 4]
+
+
+async def test_block_that_nothing_refers_to_ends_with_a_warning(
+    open_block: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with one_node(Semaphore(1)) as cluster:
+        await AsyncExitStack().enter_async_context(open_block(cluster))
+        open_block(cluster)  # never entered
+        async with asyncio.timeout(5), open_block(cluster):
+            pass
+    assert ['nothing refers to it' in message for message in caplog.messages] == [True]
