@@ -20,7 +20,16 @@ from hypothesis import strategies as st
 
 from consensual import Client, OutcomeUnknown, command, context, query
 from consensual.collections import Queue, Retry
-from consensual.testing import Call, History, Simulation, check, models, schedule_faults, settle
+from consensual.testing import (
+    Call,
+    History,
+    Simulation,
+    check,
+    is_from_fault,
+    models,
+    schedule_faults,
+    settle,
+)
 from consensual.testing.faults.schedules import Schedule
 from consensual.testing.strategies import schedules
 
@@ -164,9 +173,9 @@ class WithClusterTime(WithLocalTime):
 
 
 def check_calls(calls: Iterable[Call[Any]], schedule: Schedule) -> None:
-    """Without faults, no call may raise."""
-    if not schedule:
-        for call in calls:
+    """Only a fault may make a call raise."""
+    for call in calls:
+        if not (schedule and is_from_fault(call.error)):
             call.result()
 
 
