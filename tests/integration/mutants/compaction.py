@@ -184,8 +184,8 @@ SENDING = (
         'sends_all_pieces_at_once',
         Edit(
             SNAPSHOTS,
-            '        while len(outgoing.in_flight) < state.settings.chunks_in_flight and (',
-            '        while True and (',
+            'len(outgoing.in_flight) < window and',
+            'True and',
         ),
         'pieces are sent within a window (docs/design.md §3)',
         0,

@@ -1,4 +1,4 @@
-"""Heartbeats bypass data on a second connection."""
+"""Heartbeats bypass data on a second connection, while entries keep their order."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from consensual.raft import ReceiverUnavailable
+from consensual.http import Sender
+from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft.core.message_codec import encode
 from consensual.raft.core.messages import AppendEntries
 from tests.unit.http.peers import Send, sending_to
@@ -86,3 +87,34 @@ async def test_heartbeats_do_not_hide_that_data_never_arrive() -> None:
         assert [await connection_behind_data() for _ in range(2)] == [3, 3]
         await send({'arrives': 'x' * 20_000})
         assert await connection_behind_data() == 2
+
+
+@pytest.mark.parametrize('is_connected', [False, True])
+async def test_entries_keep_their_order_while_other_messages_overtake(
+    *, is_connected: bool
+) -> None:
+    messages = {
+        'large': (MessageKind.APPEND_ENTRIES, heartbeat(5) | {'entries': ['x' * 100_000]}),
+        'small': (MessageKind.APPEND_ENTRIES, heartbeat(6) | {'entries': ['x']}),
+        'heartbeat': (MessageKind.APPEND_ENTRIES, heartbeat(5)),
+        'proposal': (MessageKind.PROPOSE, {}),
+    }
+    arrived = []
+
+    async def serve(connection: RawConnection) -> None:
+        await connection.accept()
+        while True:
+            message = await connection.receive()
+            arrived.append(msgspec.msgpack.decode(message.data)['name'])
+            connection.send(REPLY, message.number, msgspec.msgpack.encode({}))
+
+    async def send(name: str) -> None:
+        kind, message = messages[name]
+        await sender.send(kind=kind, message=message | {'name': name}, url=url)
+
+    async with fake_server(serve) as url, Sender('http://127.0.0.1:1') as sender:
+        sender.urls = [url]
+        if is_connected:
+            await send('proposal')
+        await asyncio.gather(*map(send, messages))
+    assert arrived[-4:] == ['heartbeat', 'proposal', 'large', 'small']

@@ -127,3 +127,21 @@ def test_new_node_behind_a_slow_link_gets_the_snapshot(mbit: int) -> None:
         assert simulation.network.carried_bytes - before < 1.25 * size + 50_000
         assert seconds_until_equal(simulation, node) < 1.0
         assert node.disk.contents.snapshot is not None
+
+
+@pytest.mark.more
+def test_stall_does_not_fill_a_reliable_link_with_retransmissions() -> None:
+    """A follower writes 30 KB/s over a link of 60 KB/s, which stalls once."""
+    with Simulation(Ledger, seed=7, is_traced=False, is_watched=False) as simulation:
+        simulation.world.limits = {'has_reliable_links': True}
+        simulation.start_cluster(3)
+        follower = follower_of(simulation)
+        link = follower.name, leader_of(simulation).name
+        calls = []
+        for number in range(150):
+            bandwidth = 2000 if 20 <= number < 30 else 60_000
+            simulation.network.disturb(LinkConditions(bandwidth=bandwidth), *link)
+            calls.append(follower.execute('add', 'x' * 3000))
+            simulation.run(0.1)
+        assert all(call.is_done for call in calls[:-5])
+        assert [call.result() for call in calls] == [*range(1, 151)]

@@ -1,18 +1,22 @@
 """A leader whose peers are behind slow links sends large entries once, and heartbeats meanwhile."""
 
+import pytest
+from msgspec.structs import replace
+
 from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.messages import AppendEntries, ReadIndexReply
 from consensual.raft.core.progress import FIRST_WINDOW, LARGE, InFlight
-from tests.support.core import Core, settled_leader
-from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, acknowledge, reject
+from tests.support.core import Core, leader_core
+from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, SETTINGS, acknowledge, reject
 
 TEXT = 'x' * 4 * FIRST_WINDOW
 """A command that is larger than the window."""
 
 
-def leader_sending(*texts: str) -> tuple[Core, list[AppendEntries]]:
+def leader_sending(*texts: str, is_reliable: bool = False) -> tuple[Core, list[AppendEntries]]:
     """Return a leader that has sent these commands to b, and the messages. Only c acknowledges."""
-    core = settled_leader()
+    core = leader_core(settings=replace(SETTINGS, has_reliable_links=is_reliable))
+    core.acknowledge_all('b', 'c')
     for text in texts:
         core.propose(text)
     core.acknowledge_all('c')
@@ -90,9 +94,17 @@ def test_lost_entries_are_sent_again_without_a_report_of_the_loss():
     assert core.leader.peers['b1'].match_index == 3
 
 
-def test_entries_are_sent_again_as_soon_as_a_silent_peer_returns():
+def test_entries_on_a_reliable_link_are_awaited_for_nine_election_timeouts():
+    """A retransmission would only wait behind them, and delay the next entries."""
+    core, _ = leader_sending('x' * LARGE, is_reliable=True)
+    assert not any(request.entries for request in answer_heartbeats(core, 8 * ELECTION_TIMEOUT))
+    assert any(request.entries for request in answer_heartbeats(core, 2 * ELECTION_TIMEOUT))
+
+
+@pytest.mark.parametrize('is_reliable', [False, True])
+def test_entries_are_sent_again_as_soon_as_a_silent_peer_returns(*, is_reliable: bool):
     """They were lost, too: do not wait for them as long as for a slow link."""
-    core, _ = leader_sending(TEXT)
+    core, _ = leader_sending(TEXT, is_reliable=is_reliable)
     core.send_heartbeats(2 * ELECTION_TIMEOUT, 'c')
     core.drain(AppendEntries, 'b')
     sent = answer_heartbeats(core, HEARTBEAT)

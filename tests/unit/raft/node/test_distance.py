@@ -61,3 +61,11 @@ async def test_reply_that_has_waited_for_a_connection_is_no_reason_for_a_warning
         assert await cluster['a'].execute('add', 'x', timeout=60) == 1
         await asyncio.sleep(60)
     assert warnings_in(caplog) == []
+
+
+async def test_read_has_time_for_two_round_trips() -> None:
+    """With five voters, the leader confirms a follower's read by a round of heartbeats."""
+    async with Cluster('abcde') as cluster:
+        await cluster['a'].execute('add', 'x')
+        cluster.network.add(delay(0.7 * ELECTION_TIMEOUT))
+        assert await cluster['b'].query('entries') == ['x']

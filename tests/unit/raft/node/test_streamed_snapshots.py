@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from consensual.machines import KeyValueStore
-from consensual.raft import Stored, Write
+from consensual.raft import MessageKind, Stored, Write
 from consensual.raft.driver.apply import capture
 from consensual.raft.driver.apply.machine import GuardedMachine, PendingRestore
 from consensual.raft.driver.background import snapshots
@@ -21,7 +21,7 @@ from consensual.raft.errors import SnapshotFailed, StorageCorrupted
 from consensual.raft.interfaces import SnapshotData, streaming_of
 from consensual.storage import MemoryStorage, SQLiteStorage
 from consensual.storage.backup import read_backup, write_backup
-from tests.support.cluster import Cluster, urls_of
+from tests.support.cluster import Cluster, hang, urls_of
 from tests.support.waiting import until
 from tests.unit.objects.clusters import use_protocol
 
@@ -71,6 +71,21 @@ async def test_new_member_gets_a_stored_snapshot_and_restarts_with_it(
         await until(lambda: cluster.ledgers['b'].entries == TEXTS)
         assert len((await cluster['a'].operations.verify(timeout=300)).agreeing) == 2
     assert sorted(await asyncio.to_thread(os.listdir, tmp_path)) == ['a', 'b']
+
+
+@pytest.mark.more
+async def test_stored_piece_is_read_once_for_a_batch_of_chunks(tmp_path: Path) -> None:
+    """The first chunk is read alone, and the other seven of the window together."""
+    storages = {'a': Streaming(tmp_path / 'a')}
+    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
+        await fill(cluster)
+        data = storages['a'].written
+        data.read_chunk = Mock(wraps=data.read_chunk)
+        cluster.network.add(hang, kinds=[MessageKind.INSTALL_SNAPSHOT])
+        attaching = asyncio.create_task(cluster['a'].attach_nodes(urls_of('b')))
+        await until(lambda: cluster.network.sent['a', 'b', MessageKind.INSTALL_SNAPSHOT] == 8)
+        attaching.cancel()
+        assert data.read_chunk.call_count == 2
 
 
 @pytest.mark.more
