@@ -7,6 +7,7 @@ import pytest
 
 from consensual.raft import ReceiverUnavailable
 from consensual.raft.errors import NodeUnreachable, SnapshotFailed
+from consensual.raft.validation import hide_credentials
 from tests.support.cluster import Cluster, answer, fail, hang
 from tests.support.marks import in_virtual_time
 
@@ -69,6 +70,47 @@ async def test_reason_is_one_short_line_without_credentials() -> None:
         error = (await cluster['a'].operations.report_members())[cluster['c'].url].error
     assert error.startswith(r'no reply (…@127.0.0.1 says\n\x1b[2J')
     assert len(error) < 1000
+
+
+class ResponseError(Exception):
+    def __repr__(self) -> str:
+        return "ResponseError(headers={'Authorization': 'sesame'})"
+
+
+def with_cause(error: Exception, cause: Exception) -> Exception:
+    error.__cause__ = cause
+    return error
+
+
+@pytest.mark.parametrize(
+    ('error', 'reason'),
+    [
+        (ResponseError(503), 'the sender raised ResponseError: 503'),
+        (ResponseError(), 'the sender raised ResponseError'),
+        (OSError("url='/raft?key=sesame'"), "the sender raised OSError: url='/raft?…'"),
+        (with_cause(OSError(), OSError('/raft?key=sesame')), 'the sender raised OSError'),
+        (ReceiverUnavailable('/raft?sesame: is it up?'), '/raft?…: is it up?'),
+        (ReceiverUnavailable("/raft?a[0]='&key=sesame"), '/raft?…'),
+        (ReceiverUnavailable('/raft?user=ada@home&key=sesame is down'), '… is down'),
+        (ReceiverUnavailable('redis://ada:sesame?a=@127.0.0.1 is down'), '… is down'),
+        (ReceiverUnavailable(f'redis://ada:{"sesame" * 200}@127.0.0.1'), '…@127.0.0.1'),
+    ],
+)
+async def test_secret_is_neither_in_the_reason_nor_in_the_log(
+    error: Exception, reason: str, caplog: Log
+) -> None:
+    caplog.set_level(logging.DEBUG, 'consensual')
+    async with Cluster('abc') as cluster:
+        cluster.network.add(fail(error), receiver='c')
+        reports = await cluster['a'].operations.report_members()
+    assert reports[cluster['c'].url].error == f'no reply ({reason})'
+    assert 'sesame' not in caplog.text
+
+
+@pytest.mark.parametrize('part', ['x', '?', '?a', "'", '@?'])
+async def test_secrets_are_hidden_in_linear_time(part: str) -> None:
+    """In quadratic time, a megabyte would take an hour."""
+    assert hide_credentials(f'{part * 1_000_000} ada:sesame@127.0.0.1').endswith(' …@127.0.0.1')
 
 
 async def test_exception_is_logged_once_for_each_peer_and_class_until_a_reply(caplog: Log) -> None:
