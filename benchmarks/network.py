@@ -53,6 +53,9 @@ OPERATIONS = [*dict.fromkeys(load.operation for load in LOADS)]
 
 RATE, P50, P99 = 'per_second', 'p50_ms', 'p99_ms'
 
+LONGEST_ROUND_TRIP = 400
+"""Milliseconds that the default heartbeat allows."""
+
 WARM_UP = 0.1
 """The share of a run's duration for which its load runs before it is measured."""
 
@@ -110,13 +113,15 @@ def main(arguments: Sequence[str]) -> int:
                     failures += 1
                     print(f'\n**A run of {system.name} has failed**: {error}', flush=True)
         rows = [row for row in rows if (RATE, row) in figures]
-        print_rows([row for row in rows if issubclass(row.system, Servers)], figures)
+        print_rows(
+            [row for row in rows if issubclass(row.system, Servers)], figures, options.round_trip
+        )
         print_rows([row for row in rows if not issubclass(row.system, Servers)], figures)
         if rows:
             print_ratios('as a multiple of etcd', RATIOS, figures)
         print_short_runs(rows, figures, options.seconds)
         if options.trials:
-            fail_over([each for each in systems if each.can_fail_over], directory, options.trials)
+            fail_over([each for each in systems if each.can_fail_over], directory, options)
     return 1 if failures else 0
 
 
@@ -134,7 +139,21 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         default='.',
         help='directory for files; default: current. /dev/shm is in memory, like a very fast disk',
     )
-    return parser.parse_args(arguments)
+    add(
+        '--round-trip',
+        type=float,
+        default=0.0,
+        metavar='MS',
+        help='milliseconds that a proxy adds between the nodes; only for `serve` and etcd',
+    )
+    options = parser.parse_args(arguments)
+    if not 0 <= options.round_trip <= LONGEST_ROUND_TRIP:
+        parser.error(f'--round-trip must be from 0 to {LONGEST_ROUND_TRIP} milliseconds')
+    if options.round_trip:
+        options.systems = [name for name in options.systems if issubclass(SYSTEMS[name], Servers)]
+        if not options.systems:
+            parser.error('--round-trip needs one of the systems Serve, ServeInline and Etcd')
+    return options
 
 
 def select(options: argparse.Namespace) -> list[Row]:
@@ -152,8 +171,10 @@ def select(options: argparse.Namespace) -> list[Row]:
 
 
 @contextmanager
-def running(system: Any, directory: Path) -> Iterator[Any]:
+def running(system: Any, directory: Path, round_trip_ms: float) -> Iterator[Any]:
     """Run a new, empty cluster of a system within the context."""
+    if round_trip_ms:
+        system = partial(system, round_trip=round_trip_ms / 1e3)
     with tempfile.TemporaryDirectory(dir=directory) as name, closing(system(Path(name))) as cluster:
         cluster.start()
         yield cluster
@@ -163,7 +184,7 @@ def run(
     rows: Sequence[Row], directory: Path, options: argparse.Namespace, figures: Figures
 ) -> None:
     """Make the measurements of one system on a new cluster, and add them to the figures."""
-    with running(rows[0].system, directory) as cluster:
+    with running(rows[0].system, directory, options.round_trip) as cluster:
         for row in rows:
             call = partial(cluster.call, row.caller, row.load.operation, callers=row.load.callers)
             seconds = options.seconds / (2 if row.load == ONE_WRITER else 1)
@@ -172,15 +193,15 @@ def run(
                 figures[figure, row].append(value)
 
 
-def fail_over(systems: Sequence[Any], directory: Path, trials: int) -> None:
+def fail_over(systems: Sequence[Any], directory: Path, options: argparse.Namespace) -> None:
     """Kill and freeze leaders, in turns; print the time until a write is acknowledged again.
 
     Each system has its default timeouts. The writes go to both survivors, so the time in which a
     client gives up a silent node is not included.
     """
     durations: dict[tuple[Any, str], list[float]] = defaultdict(list)
-    for _, fault, system in product(range(trials), FAULTS, systems):
-        with running(system, directory) as cluster:
+    for _, fault, system in product(range(options.trials), FAULTS, systems):
+        with running(system, directory, options.round_trip) as cluster:
             durations[system, fault].append(cluster.fail_over(FAULTS[fault]))
     headings = ' | '.join(f'from {fault} the leader to the next write, s' for fault in FAULTS)
     print(f'\n| system | {headings} |\n|---|' + '---:|' * len(FAULTS))
@@ -199,13 +220,13 @@ def print_conditions(systems: Sequence[Any], directory: Path, options: argparse.
     print(f'Files on {file_system(directory)}, where a sync took {sync:.2f} ms.', flush=True)
 
 
-def print_rows(rows: Sequence[Row], figures: Figures) -> None:
+def print_rows(rows: Sequence[Row], figures: Figures, round_trip_ms: float = 0.0) -> None:
     """Print a table in which the rows with the same load follow each other."""
     if not rows:
         return
-    print(
-        '\n| load | system | caller | per second | p50 ms | p99 ms |\n|---|---|---|---:|---:|---:|'
-    )
+    title = f'load, round trip of {round_trip_ms:g} ms' if round_trip_ms else 'load'
+    print(f'\n| {title} | system | caller | per second | p50 ms | p99 ms |')
+    print('|---|---|---|---:|---:|---:|')
     for row in sorted(rows, key=lambda row: LOADS.index(row.load)):
         values = [figures.get((figure, row)) for figure in (RATE, P50, P99)]
         cells = ' | '.join(format_values(each) if each else '' for each in values)

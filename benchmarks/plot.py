@@ -46,7 +46,7 @@ def find_panels(page: str) -> Iterator[Panel]:
     """Yield the comparisons of the benchmarks `network` and `queue`."""
     for rows in read_tables(page):
         headings = [*rows[0]]
-        if 'caller' in headings:
+        if headings[0] == 'load':
             for load in LOADS:
                 measured = [row for row in rows if row['load'] == load]
                 cells = {f'{row["system"]}, {row["caller"]}': row['per second'] for row in measured}

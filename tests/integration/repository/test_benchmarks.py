@@ -10,7 +10,8 @@ import pytest
 
 from benchmarks import cost, plot, workers
 from benchmarks.host import describe_other_load
-from benchmarks.network import RATIOS, ROWS
+from benchmarks.network import RATIOS, ROWS, running
+from benchmarks.network_systems import CLIENT, Serve
 from benchmarks.size import find_missed
 from benchmarks.tables import Ratio
 from benchmarks.waiting_systems import ZooKeeper
@@ -48,6 +49,11 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
     ):
         assert text in result.stdout
     assert re.findall(r'failover, (\w+)', plot.draw(result.stdout)) == ['killed', 'silent']
+
+
+def test_no_read_is_faster_than_the_round_trip_of_the_proxy(tmp_path: Path) -> None:
+    with running(Serve, tmp_path, round_trip_ms=80) as cluster:
+        assert cluster.call(CLIENT, 'read', callers=1, seconds=0.3)['p50_ms'] >= 80
 
 
 def test_run_on_a_busy_machine_is_marked_as_not_valid() -> None:
