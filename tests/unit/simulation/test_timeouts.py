@@ -1,0 +1,11 @@
+"""The invariants hold when faults outlast the timeouts of the core and of the driver."""
+
+import pytest
+
+from consensual.testing.soak.timeouts import run_timeouts
+from tests.support.marks import seeds
+
+
+@pytest.mark.parametrize('seed', seeds(quick=0, more=8, total=30))
+def test_expired_timeouts_break_no_invariant(seed):
+    assert run_timeouts(seed, 20.0).broken == []
