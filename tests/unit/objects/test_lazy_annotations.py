@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 import pytest
 
 from consensual import InvalidParameters, at_caller, command
+from consensual.cli.serve.main import load_state_machine
 from consensual.collections import Queue
 from consensual.raft import CommandHandler
 from consensual.testing import Simulation, settle
@@ -116,3 +117,11 @@ async def test_model_needs_no_annotation_of_a_class_variable():
     async with one_node(shop := Shop()):
         await shop.place(Order(count=1))
         assert shop.last == Order(count=1)
+
+
+def test_serve_calls_the_factory(monkeypatch):
+    def make() -> Number:
+        return Queue[int]()
+
+    monkeypatch.setitem(globals(), 'make', make)
+    assert 'put' in load_state_machine(f'{__name__}:make').commands
