@@ -7,7 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from consensual.testing.simulation.network import LinkConditions
+from consensual.raft import MessageKind
+from consensual.testing.simulation.network import Exchange, Link, LinkConditions
 from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
 from tests.support.ledger import Ledger
@@ -132,16 +133,25 @@ def test_new_node_behind_a_slow_link_gets_the_snapshot(mbit: int) -> None:
 @pytest.mark.more
 def test_stall_does_not_fill_a_reliable_link_with_retransmissions() -> None:
     """A follower writes 30 KB/s over a link of 60 KB/s, which stalls once."""
+    proposed = []
+
+    def count(link: Link, exchange: Exchange, _deliver: object) -> bool:
+        if exchange.kind is MessageKind.PROPOSE and link[0] == exchange.source:
+            proposed.append(exchange.text.count(b'x' * 3000))
+        return False
+
     with Simulation(Ledger, seed=7, is_traced=False, is_watched=False) as simulation:
         simulation.world.limits = {'has_reliable_links': True}
         simulation.start_cluster(3)
         follower = follower_of(simulation)
         link = follower.name, leader_of(simulation).name
+        simulation.network.intercept = count
         calls = []
-        for number in range(150):
-            bandwidth = 2000 if 20 <= number < 30 else 60_000
+        for number in range(100):
+            bandwidth = 1300 if 20 <= number < 30 else 60_000
             simulation.network.disturb(LinkConditions(bandwidth=bandwidth), *link)
             calls.append(follower.execute('add', 'x' * 3000))
             simulation.run(0.1)
         assert all(call.is_done for call in calls[:-5])
-        assert [call.result() for call in calls] == [*range(1, 151)]
+        assert [call.result() for call in calls] == [*range(1, 101)]
+        assert sum(proposed) == 100
