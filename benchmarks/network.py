@@ -144,7 +144,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         type=float,
         default=0.0,
         metavar='MS',
-        help='milliseconds that a proxy adds between the nodes; only for `serve` and etcd',
+        help='milliseconds that a proxy adds to all connections; only for `serve` and etcd',
     )
     options = parser.parse_args(arguments)
     if not 0 <= options.round_trip <= LONGEST_ROUND_TRIP:

@@ -1,13 +1,14 @@
 """Worker: a TCP proxy on loopback that delays all data.
 
-It loses nothing, and does not limit the bandwidth.
+It loses nothing, and does not limit the bandwidth. It does not run on Windows.
 """
 
 import asyncio
 from asyncio import StreamReader, StreamWriter
 from contextlib import closing, suppress
 from functools import partial
-from selectors import SelectSelector
+from select import select
+from selectors import DefaultSelector, SelectorKey
 from time import monotonic
 
 from benchmarks.workers import operations
@@ -54,7 +55,14 @@ class Proxy:
         self.servers.append(await asyncio.start_server(partial(relay, target, delay), HOST, port))
 
 
+class PreciseSelector(DefaultSelector):
+    """Waits with `select`, because epoll and uvloop round each timeout to milliseconds."""
+
+    def select(self, timeout: float | None = None) -> list[tuple[SelectorKey, int]]:
+        select([self], [], [], timeout)
+        return super().select(0)
+
+
 if __name__ == '__main__':
-    # epoll and uvloop round each timeout to milliseconds; `select` does not.
-    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(SelectSelector())) as runner:
-        runner.run(operations.serve(Proxy()))
+    loop = asyncio.SelectorEventLoop(PreciseSelector())
+    loop.run_until_complete(operations.serve(Proxy()))

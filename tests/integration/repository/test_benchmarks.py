@@ -51,9 +51,10 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
     assert re.findall(r'failover, (\w+)', plot.draw(result.stdout)) == ['killed', 'silent']
 
 
-def test_no_read_is_faster_than_the_round_trip_of_the_proxy(tmp_path: Path) -> None:
+@pytest.mark.skipif(sys.platform == 'win32', reason='the proxy needs epoll or kqueue')
+def test_proxy_delays_the_client_and_the_peers(tmp_path: Path) -> None:
     with running(Serve, tmp_path, round_trip_ms=80) as cluster:
-        assert cluster.call(CLIENT, 'read', callers=1, seconds=0.3)['p50_ms'] >= 80
+        assert cluster.call(CLIENT, 'read', callers=1, seconds=0.3)['p50_ms'] >= 2 * 80
 
 
 def test_run_on_a_busy_machine_is_marked_as_not_valid() -> None:
