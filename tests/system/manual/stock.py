@@ -2,22 +2,21 @@
 
 Environment variables:
 
-    INSTEAD   a file with lines to run instead of `async with cluster`
+    INSTEAD   a file whose `recover` runs instead of `async with cluster`
     BUG       `differs`: `add` is not deterministic. `corrected`: a negative count raises, and no
               longer ends the process
 """
 
-import ast
 import asyncio
 import os
+import runpy
 import sys
 from dataclasses import dataclass
-from pathlib import Path
 
 from consensual import Cluster, command
 
 BUG = os.environ.get('BUG')
-INSTEAD = Path(os.environ['INSTEAD']).read_text() if 'INSTEAD' in os.environ else ''
+INSTEAD = os.environ.get('INSTEAD')
 
 
 @dataclass
@@ -39,8 +38,7 @@ class Stock:
 async def main(directory: str, url: str, *peers: str) -> None:
     cluster = Cluster(url, peers=peers, state=Stock(), data=directory)
     if INSTEAD:
-        code = compile(INSTEAD, 'the page', 'exec', ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-        await eval(code, {'cluster': cluster})  # noqa: S307 - lines of the manual
+        await runpy.run_path(INSTEAD)['recover'](cluster)
         return
     async with cluster:
         await asyncio.Event().wait()
