@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from consensual.raft import MessageKind, ReceiverUnavailable
+from consensual.raft.errors import AlreadyMember
 from tests.support.cluster import Cluster, delay, urls_of
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.limits import set_limits
@@ -281,5 +282,35 @@ async def test_slow_join_names_the_timeout_that_lets_it_finish():
         assert 'attach_nodes(timeout=' in await cluster['a'].attach_nodes(urls_of('b'), timeout=1)
         assert cluster.seen('b')
         await cluster.until(lambda: cluster['b'].status.last_index == 0)
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
+
+
+async def test_early_retry_is_told_to_wait_and_not_to_reset():
+    async with Joins() as cluster:
+        cluster.cut_at(8)
+        assert 'was dropped' in await cluster['a'].attach_nodes(urls_of('b'), timeout=0.5)
+        cluster.network.heal()
+        error = await cluster['a'].attach_nodes(urls_of('b'))
+        assert 'operations.reset()' not in error
+        assert 'about 1 s' in error
+        await cluster.until(lambda: cluster['b'].status.last_index == 0, seconds=1)
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
+
+
+async def test_learner_whose_cluster_is_gone_is_told_how_to_start_again():
+    async with Joins() as cluster:
+        b = cluster['b']
+        cluster.cut_at(8)
+        assert 'was dropped' in await cluster['a'].attach_nodes(urls_of('b'))
+        await cluster['a'].operations.solo()
+        cluster.network.heal()
+        with pytest.raises(AlreadyMember, match=r'solo\(\) and operations.leave\(\)'):
+            await b.operations.reset()
+        await b.operations.solo()
+        await b.operations.leave()
+        await b.operations.reset()
+        cluster.seen('b').clear()
         await cluster.attach()
         assert cluster.seen('b') == NUMBERS
