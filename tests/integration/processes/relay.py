@@ -12,12 +12,14 @@ class Relay:
     """Forwards connections from a URL to a local port.
 
     delays: the shortest and the longest delay in each direction, in seconds.
+    bandwidth: bytes per second for each connection and direction; None for no limit.
     """
 
     def __init__(self, url: URL, port: int, delays: tuple[float, float], random: Random) -> None:
         self.url = url
         self.port = port
         self.delays = delays
+        self.bandwidth: float | None = None
         self.random = random
         self.tasks: set[asyncio.Task[None]] = set()
         self.silent: set[asyncio.Task[None]] = set()
@@ -65,6 +67,8 @@ class Relay:
                         continue
                     if not data:
                         break
+                    if self.bandwidth is not None:
+                        await asyncio.sleep(len(data) / self.bandwidth)
                     sink.write(data)
                     await sink.drain()
         finally:
