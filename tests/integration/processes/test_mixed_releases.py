@@ -196,9 +196,10 @@ async def test_cluster_is_upgraded_node_by_node(
 
 @pytest.mark.more
 async def test_upgrade_names_only_the_member_with_an_earlier_release(tmp_path: Path) -> None:
-    """The command asks that member, which cannot report what it lacks."""
+    """The command asks that member, because releases up to 0.9 cannot report what they lack."""
     old_url, new_url = free_urls(2)
-    old = Process(old_url, tmp_path / 'old', environment=code_of(EARLIER[-1], tmp_path / 'code'))
+    code = code_of(read_releases()[6]['commit'], tmp_path / 'code')
+    old = Process(old_url, tmp_path / 'old', environment=code)
     new = Process(new_url, tmp_path / 'new', environment=PRESENT)
     upgrade = Program([sys.executable, '-m', 'consensual', 'upgrade', '--node', old_url])
     async with started_cluster([old, new]), killed_at_the_end(upgrade, timeout=TIMEOUT):
