@@ -17,6 +17,7 @@ QUICK = ('unfinished_write_counts_as_done',)
 SLOWER = (
     'acknowledges_before_durable',
     'applies_every_copy',
+    'applies_while_another_is_awaited',  # its simulation would not end
     'chunks_are_deleted_while_they_are_sent',
     'client_resends_under_a_new_number',
     'dropped_learner_starts_again',
