@@ -286,6 +286,9 @@ async def test_fastapi_example_runs_with_https(tmp_path: Path) -> None:
         waiting = 'status', '--wait', 3, '--timeout', LIMIT, '--node', port
         assert await consensual(*waiting) == 0, log.read_text()
         context = ssl.create_default_context(cafile=tmp_path / 'ca.pem')
-        async with ClientSession(raise_for_status=True) as session:
-            await session.post(urls[1] / 'mails', params={'address': 'ada'}, ssl=context)
+        async with (
+            ClientSession(raise_for_status=True) as session,
+            session.post(urls[1] / 'mails', params={'address': 'ada'}, ssl=context) as response,
+        ):
+            await response.read()
         await until(lambda: 'a mail to ada' in log.read_text(), LIMIT, pause=0.1)
