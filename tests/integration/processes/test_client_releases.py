@@ -47,4 +47,5 @@ async def test_earlier_nodes_name_their_framing_to_a_later_program(
     async with killed_at_the_end(node), aiohttp.ClientSession() as session:
         await node.start('--solo')
         response = await session.get(url / 'client', headers=headers)
+        await response.read()  # releases the connection
         assert (response.status, response.headers['Upgrade']) == (426, 'consensual/1')
