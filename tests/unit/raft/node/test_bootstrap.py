@@ -15,7 +15,7 @@ from consensual.raft.errors import ClusterForming, InvalidParameters, NotMember
 from consensual.raft.interfaces import SharesDirectory
 from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, cut, delay, names_of, url_of, urls_of
-from tests.support.marks import in_virtual_time
+from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
 
@@ -190,6 +190,7 @@ async def test_node_that_was_added_to_the_list_joins_the_cluster() -> None:
         assert await cluster['d'].query('entries') == ['x']
 
 
+@needs_virtual_time
 async def test_detached_node_does_not_join_again_until_it_is_attached() -> None:
     async with Cluster('', peers=urls_of('abc'), heartbeat=0.5) as cluster:
         await start(cluster, 'abc')

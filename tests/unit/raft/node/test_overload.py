@@ -13,7 +13,7 @@ from consensual.raft.errors import BulkFailed, Overloaded
 from tests.support.cluster import Cluster, delay
 from tests.support.ledger import Ledger
 from tests.support.limits import set_limits
-from tests.support.marks import in_virtual_time
+from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.unit.raft.node.overloading import COST, Workshop, outcome_of, rush
 
 pytestmark = in_virtual_time
@@ -59,6 +59,7 @@ async def test_refusals_are_counted_and_are_a_problem_for_a_minute():
 
 @pytest.mark.parametrize('timeout', [0.2, 5])
 @pytest.mark.parametrize('is_known', [False, True])
+@needs_virtual_time
 async def test_burst_that_needs_half_of_the_timeout_is_applied_in_order(timeout, is_known):
     async with Workshops('a') as cluster:
         node, cost = cluster['a'], timeout / 2 / 300
@@ -68,6 +69,7 @@ async def test_burst_that_needs_half_of_the_timeout_is_applied_in_order(timeout,
 
 
 @pytest.mark.parametrize('timeout', [1, 5, 30])
+@needs_virtual_time
 async def test_burst_that_needs_nine_tenths_of_the_timeout_completes_beside_other_calls(timeout):
     async with Workshops('a', heartbeat=1) as cluster:
         node = cluster['a']

@@ -127,6 +127,7 @@ async def test_commands_are_applied_once_with_duplicate_messages_and_new_leaders
         assert len(acknowledged) == 120, 'the nodes must retry commands themselves'
 
 
+@needs_virtual_time
 async def test_slow_follower_does_not_delay_commands() -> None:
     async with Cluster('abcde') as cluster:
         slow = cluster.name_of(cluster.followers[0])

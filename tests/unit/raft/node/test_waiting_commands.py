@@ -9,7 +9,7 @@ import pytest
 from consensual.raft import Node
 from consensual.raft.errors import ConsensualError, NoLeader, Overloaded
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster
-from tests.support.marks import in_virtual_time
+from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
 
@@ -44,6 +44,7 @@ async def test_commands_are_refused_at_once_when_too_many_bytes_wait() -> None:
         assert len(cluster.ledgers['b'].entries) == len(accepted)
 
 
+@needs_virtual_time
 async def test_each_call_times_out_at_its_own_deadline() -> None:
     """All calls share one timer, which may be up to 50 ms late."""
     async with Cluster('abc') as cluster:

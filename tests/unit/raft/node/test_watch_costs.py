@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from consensual import TooManyWaiting, query
+from tests.support.marks import needs_virtual_time
 from tests.unit.objects.clusters import one_node
 from tests.unit.objects.shelf import Shelf, collect, in_virtual_time
 
@@ -64,6 +65,7 @@ async def test_renewal_runs_no_watch() -> None:
 @in_virtual_time
 @pytest.mark.parametrize(('count', 'cost', 'burst'), [(1, 0.05, 0.1), (30, 0.0009, 0.25)])
 @pytest.mark.more
+@needs_virtual_time
 async def test_watches_get_a_tenth_of_the_time_and_the_newest_state(count, cost, burst) -> None:
     bench = Bench({str(number): cost for number in range(count)})
     async with bench.watch() as cluster:
@@ -76,6 +78,7 @@ async def test_watches_get_a_tenth_of_the_time_and_the_newest_state(count, cost,
 
 
 @in_virtual_time
+@needs_virtual_time
 async def test_slow_watch_is_a_problem_but_does_not_delay_a_quick_one() -> None:
     async with (bench := Bench({'slow': 0.2, 'quick': 0.0001})).watch() as cluster:
         await count_up(cluster, 20)
@@ -86,6 +89,7 @@ async def test_slow_watch_is_a_problem_but_does_not_delay_a_quick_one() -> None:
 
 
 @in_virtual_time
+@needs_virtual_time
 async def test_pause_of_the_process_during_a_quick_watch_does_not_delay_it() -> None:
     async with (bench := Bench({'a': 0})).watch() as cluster:
         bench.pauses.append(3)
