@@ -465,26 +465,25 @@ async def test_large_answer_is_counted_until_it_is_read(
 async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
     serve: Serve, monkeypatch: pytest.MonkeyPatch, has_tls: bool
 ) -> None:
-    """The client sends each request after the previous one was handled, so it does not pipeline."""
-    transports, is_handled, is_paused = [], asyncio.Event(), asyncio.Event()
+    """No request is handled while the unsent answers exceed the limit of the transport.
+
+    The client sends each request after the previous one was handled, so it does not pipeline. The
+    number of handled requests says nothing, because the system can take more data after a pause.
+    """
+    excess, is_handled, has_paused = [], asyncio.Event(), asyncio.Event()
     pause, send = FastPathProtocol.pause_writing, route_limits.RouteLimits.send
-    resume = FastPathProtocol.resume_writing
 
     def pause_writing(protocol: FastPathProtocol) -> None:
-        is_paused.set()
+        has_paused.set()
         pause(protocol)
 
-    def resume_writing(protocol: FastPathProtocol) -> None:
-        is_paused.clear()  # on Windows, a write that is about to complete can cause a short pause
-        resume(protocol)
-
     def note_answer(unread: Any, request: web.Request, response: web.Response) -> Any:
-        transports.append(request.transport)
+        _, limit = request.transport.get_write_buffer_limits()
+        excess.append(request.transport.get_write_buffer_size() - limit)
         is_handled.set()
         return send(unread, request, response)
 
     monkeypatch.setattr(FastPathProtocol, 'pause_writing', pause_writing)
-    monkeypatch.setattr(FastPathProtocol, 'resume_writing', resume_writing)
     monkeypatch.setattr(route_limits.RouteLimits, 'send', note_answer)
     read = post('/v3/kv/range', pair('a'))
     async with (
@@ -492,15 +491,15 @@ async def test_answers_do_not_pile_up_for_a_client_that_does_not_read(
         server.connect(put('a', size=45_000), read) as connection,
     ):
         count = 0
-        while not is_paused.is_set():
+        while not has_paused.is_set():
             is_handled.clear()
             await server.send(connection, read)
             await asyncio.wait_for(is_handled.wait(), PATIENCE)
-            await server.keys()  # lets a short pause end
             count += 1
         for _ in range(20):
             await server.send(connection, read)
             await server.keys()  # takes as many turns of the event loop as the request would
-        assert len(transports) <= 2 + count + 2
         for _ in range(count + 20):
             assert (await receive(connection)).status == 200
+    assert len(excess) == 2 + count + 20
+    assert max(excess) <= 0
