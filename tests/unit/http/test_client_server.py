@@ -209,9 +209,10 @@ async def test_request_for_a_connection_is_checked_before_it_is_accepted() -> No
 async def test_lost_connection_cancels_its_calls() -> None:
     """`ServedCluster` checks that no task is left."""
     async with ServedCluster(2) as cluster:
-        cluster.network.cut_off(cluster.leader.url.authority, fault=hang)
+        isolated = cluster.leader  # it may step down at any time after the cut
+        cluster.network.cut_off(isolated.url.authority, fault=hang)
         for _ in range(5):
-            async with wire_to(cluster.leader) as wire:
+            async with wire_to(isolated) as wire:
                 reads = [query('entries', number=n) for n in range(50)]
                 wire.send(*reads, OpenSession(99, 30.0))
                 await asyncio.sleep(0)
