@@ -207,6 +207,26 @@ async def test_request_for_a_connection_is_checked_before_it_is_accepted() -> No
 
 
 async def test_lost_connection_cancels_its_calls() -> None:
+    started, cancelled = [], []
+
+    async def wait(number: int) -> None:
+        started.append(number)
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            cancelled.append(number)
+            raise
+
+    async with ServedCluster(1) as cluster:
+        cluster.members[0].node.queries['wait'] = wait
+        async with wire_to(cluster.members[0]) as wire:
+            wire.send(*(query('wait', str(n), number=n) for n in range(50)))
+            await until(lambda: len(started) == 50)
+            assert cancelled == []
+        await until(lambda: len(cancelled) == 50, 20.0)  # sooner than the queries time out
+
+
+async def test_connection_that_is_lost_without_a_majority_leaves_no_task() -> None:
     """`ServedCluster` checks that no task is left."""
     async with ServedCluster(2) as cluster:
         isolated = cluster.leader  # it may step down at any time after the cut
