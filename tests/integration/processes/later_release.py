@@ -5,11 +5,10 @@ It has a new kind of entry, a new command, another meaning of `put`, and another
 
 import re
 from pathlib import Path
-from shutil import copytree, ignore_patterns
 
 from consensual.raft.core.versions import RELEASE
 from tests.integration.processes.releases import Code, code_in
-from tests.integration.releases.history import ROOT
+from tests.integration.releases.history import copy_present
 
 EDITS = {
     'raft/core/versions.py': (rf'(?m)^RELEASE = {RELEASE}$', f'RELEASE = {RELEASE + 1}'),
@@ -62,9 +61,7 @@ class KeyValueStore(KeyValueStore):
 
 def later_release(folder: Path) -> Code:
     """Write the code to a folder."""
-    package = copytree(
-        ROOT / 'consensual', folder / 'consensual', ignore=ignore_patterns('__pycache__')
-    )
+    package = copy_present(folder) / 'consensual'
     for name, (pattern, text) in EDITS.items():
         code, times = re.subn(
             pattern, lambda _, text=text: text, (package / name).read_text('utf-8')

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import tarfile
 from pathlib import Path
-from shutil import copytree, ignore_patterns
+from shutil import copytree
 
 import pytest
 
@@ -43,7 +43,8 @@ def copy_present(folder: Path, *changes: tuple[str, str, str]) -> Path:
 
     changes: each has a file of the package, a text in it, and the replacement.
     """
-    package = copytree(ROOT / 'consensual', folder / 'consensual', ignore=ignore_patterns('*.pyc*'))
+    # With its bytecode, so that Python compiles only the changed files.
+    package = copytree(ROOT / 'consensual', folder / 'consensual')
     for name, old, new in changes:
         text = (package / name).read_text(encoding='utf-8')
         assert text.count(old) == 1, f'{name} must have {old!r} once'

@@ -19,7 +19,7 @@ from datetime import date, datetime
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import PurePosixPath
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any
 from zlib import crc32
 from zoneinfo import ZoneInfo
@@ -229,18 +229,21 @@ class Steps:
 
     async def list_names(self) -> dict[str, list[str]]:
         """Run `write`; return the parameters of the parts' methods that ran, and their classes."""
-        names: dict[str, list[str]] = {}
+        ran: dict[CodeType, dict[str, Any]] = {}
 
         def note(frame: FrameType, *_: object) -> None:
             if frame.f_globals.get('__name__', '').startswith('consensual.collections.'):
-                names[frame.f_code.co_qualname] = inspect.getargs(frame.f_code).args
-                for kind in filter(inspect.isclass, frame.f_globals.values()):
-                    if kind is not collections.Counter:  # which has the name of a part
-                        names[kind.__name__] = [*vars(kind), *inspect.get_annotations(kind)]
+                ran[frame.f_code] = frame.f_globals
 
         sys.setprofile(note)
         await self.write()
         sys.setprofile(None)
+        names: dict[str, list[str]] = {}
+        for code, module in ran.items():
+            names[code.co_qualname] = inspect.getargs(code).args
+            for kind in filter(inspect.isclass, module.values()):
+                if kind is not collections.Counter:  # which has the name of a part
+                    names[kind.__name__] = [*vars(kind), *inspect.get_annotations(kind)]
         return names
 
     async def snapshot(self) -> None:
@@ -383,7 +386,7 @@ async def main(directory: str, *names: str) -> None:
     cluster = Cluster(url, peers=[url], state=Office(), data=directory, timeout=600, **options)
     async with cluster, AsyncExitStack() as held:
         steps = Steps(cluster, held)
-        json.dump({name: await getattr(steps, name)() for name in names}, sys.stdout)
+        sys.stdout.write(json.dumps({name: await getattr(steps, name)() for name in names}))
         sys.stdout.flush()
         os._exit(0)
 
