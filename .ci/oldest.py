@@ -12,6 +12,7 @@ import subprocess
 import sys
 
 from environment import LOCK, ROOT, create, install_packages, python_of
+from run_tests import in_parallel
 
 FOLDER = ROOT / 'build' / 'oldest'
 TOOLS = (
@@ -29,6 +30,7 @@ STEPS = {
         'tests/unit/http',
         'tests/unit/etcd/test_grpc_port.py',
         'tests/unit/cli/test_demo_live.py',
+        'tests/unit/storage',  # in CI, the other steps have a newer SQLite
     ),
     'docs/guides/types.md': (
         'tests/integration/objects/test_model_as_state.py',
@@ -51,7 +53,8 @@ def main() -> int:
         oldest = [f'{name}=={version}' for name, version in re.findall(r'([\w-]+)>=([\d.]+)', text)]
         install_packages(FOLDER, *tools, *oldest)
         print('== tests with', *oldest, flush=True)
-        pytest = [str(python_of(FOLDER)), '-m', 'pytest', '-m', 'not long', '-n', 'auto', *tests]
+        options = '-m', 'not long', *in_parallel(spare=1)
+        pytest = [python_of(FOLDER), '-m', 'pytest', *options, *tests]
         variables = os.environ | {'PYTHONDONTWRITEBYTECODE': ''}
         status |= subprocess.run(pytest, cwd=ROOT, env=variables, check=False).returncode != 0
     return status

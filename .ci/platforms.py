@@ -28,7 +28,7 @@ from pathlib import Path
 from threading import Thread
 
 from environment import LOCK, ROOT
-from run_tests import SELECTIONS, plan_runs
+from run_tests import SELECTIONS, in_parallel
 
 BUILD = ROOT / 'build'
 RELEASES = ROOT / 'tests' / 'integration' / 'releases' / 'releases.toml'
@@ -126,12 +126,17 @@ def install_packages(python: str | Path, *options: str | Path, without: Sequence
     return run([*pip, '--constraint', LOCK, *options, *names], quiet=True)
 
 
-def run_tests(python: Command, arguments: list[str], variables: dict[str, str] | None) -> bool:
-    """Run the first tier and the programs, or only pytest with the arguments if there are any."""
+def run_tests(
+    python: Command, arguments: list[str], variables: dict[str, str] | None, *, spare: int = 0
+) -> bool:
+    """Run the first tier and the programs, or only pytest with the arguments if there are any.
+
+    spare: see `in_parallel`.
+    """
     pytest = *python, '-m', 'pytest', '--color=no', *SELECTIONS['']
     commands = [
-        [*pytest, *plan_runs('')[0]],
-        [*pytest, *PROGRAMS],
+        [*pytest, *in_parallel(spare=spare)],
+        [*pytest, '--numprocesses=2', '--dist=loadfile', *PROGRAMS],
         [*python, '-m', 'consensual', 'demo'],
     ]
     results = [
@@ -181,7 +186,7 @@ def on_free_threaded(arguments: list[str]) -> bool:
     ]
     # grpcio has no wheels for this build.
     return install_packages(python, without=['grpcio']) and run_tests(
-        [python], arguments or [*plan_runs('')[0], *files], None
+        [python], arguments or [*in_parallel(), *files], None
     )
 
 
@@ -202,7 +207,8 @@ def on_windows(arguments: list[str]) -> bool:
     if not (run(link, quiet=True) and install_packages(sys.executable, *target, *wheels, *markers)):
         return False
     with started_wine(folder) as variables:
-        return run_tests(['wine', folder / 'python.exe'], arguments, variables)
+        # Each system call waits for wine's server, which leaves a CPU idle.
+        return run_tests(['wine', folder / 'python.exe'], arguments, variables, spare=1)
 
 
 @contextmanager

@@ -20,6 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from environment import ROOT, VENV, install, python_of
 
+CPUS = len(os.sched_getaffinity(0)) if hasattr(os, 'sched_getaffinity') else os.cpu_count() or 1
 PROGRAMS = python_of(VENV).parent
 CHECKS = (
     ('ruff', 'check', '.'),
@@ -76,16 +77,22 @@ def run_checks() -> tuple[int, str]:
     return status, output
 
 
+def in_parallel(*, spare: int = 0) -> list[str]:
+    """Return the arguments of pytest for one worker on each CPU.
+
+    spare: further workers, which use the CPUs while tests wait for timers.
+    """
+    return [f'--numprocesses={CPUS + spare}', '--dist=worksteal']
+
+
 def plan_runs(option: str) -> list[list[str]]:
     """Return the arguments of each run of pytest, if the user has given none."""
-    cpus = len(os.sched_getaffinity(0)) if hasattr(os, 'sched_getaffinity') else os.cpu_count() or 1
     if not option:
-        return [[f'--numprocesses={cpus}', '--dist=worksteal']]
+        return [in_parallel()]
     others = [f'--ignore={folder}' for folder in (*CLUSTERS, *ALONE)]
     return [
-        # Many of these tests wait for timers, so one more of them runs than there are CPUs.
-        [f'--numprocesses={cpus + 1}', '--dist=worksteal', *others],
-        [f'--numprocesses={cpus}', '--dist=loadfile', *CLUSTERS],
+        [*in_parallel(spare=1), *others],
+        [f'--numprocesses={CPUS}', '--dist=loadfile', *CLUSTERS],
         [*ALONE],
     ]
 

@@ -16,7 +16,7 @@ from tests.support.pages import ROOT, blocks, environment
 
 pytestmark = pytest.mark.asyncio
 
-TIMEOUT = 120
+TIMEOUT = 240
 """Seconds that the test may take."""
 
 PORTS = 17401, 17402, 17403
