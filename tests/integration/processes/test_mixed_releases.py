@@ -8,7 +8,7 @@ import sys
 from base64 import b64encode
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from itertools import count, permutations
+from itertools import count, permutations, product
 from pathlib import Path
 from typing import Any
 
@@ -42,20 +42,11 @@ EARLIER = [it['commit'] for number, it in read_releases().items() if number and 
 
 PROTOCOLS = {it.get('commit'): it['protocol'] for it in read_releases().values()}
 
-IN_CI = (0, 1, 2), (2, 1, 0)
-"""The orders of upgrades that CI tries. Node 0 is the leader at first."""
+LEADER_FIRST, LEADER_LAST = (0, 1, 2), (2, 1, 0)
+"""Orders of upgrades. Node 0 is the leader at first."""
 
-
-@pytest.fixture(scope='module', params=EARLIER)
-def commit(request: pytest.FixtureRequest) -> str:
-    """The commit of an earlier release."""
-    return request.param
-
-
-@pytest.fixture(scope='module')
-def previous(commit: str, tmp_path_factory: pytest.TempPathFactory) -> Code:
-    """The code of that release."""
-    return code_of(commit, tmp_path_factory.mktemp(commit))
+IN_CI = {(EARLIER[-1], LEADER_LAST), *((commit, LEADER_FIRST) for commit in EARLIER)}
+"""The upgrades that CI tries. `--long` tries every order for every release."""
 
 
 async def replace(cluster: Cluster, process: Process, code: Code) -> None:
@@ -159,20 +150,21 @@ async def check_rejection(cluster: Cluster, process: Process, previous: Code) ->
 
 
 @pytest.mark.parametrize(
-    'order',
+    ('commit', 'order'),
     [
-        pytest.param(order, marks=pytest.mark.more if order in IN_CI else pytest.mark.long)
-        for order in permutations(range(3))
+        pytest.param(*upgrade, marks=() if upgrade in IN_CI else pytest.mark.long)
+        for upgrade in product(EARLIER, permutations(range(3)))
     ],
     ids=str,
 )
 async def test_cluster_is_upgraded_node_by_node(
-    order: Sequence[int], commit: str, previous: Code, tmp_path: Path
+    commit: str, order: Sequence[int], tmp_path: Path
 ) -> None:
     """The first node goes back once, with the same files.
 
     After the upgrade, that is possible only if there was no protocol version to activate.
     """
+    previous = code_of(commit, tmp_path / 'code')
     processes = [
         Process(url, tmp_path / f'{number}', environment=previous)
         for number, url in enumerate(free_urls(3))

@@ -48,7 +48,9 @@ async def restart(node: Process, code: Code) -> None:
     await node.start()
 
 
-@pytest.mark.parametrize(('release', 'commit'), [(4, 'cd2ade7b'), (5, 'd985fbdb')])
+@pytest.mark.parametrize(
+    ('release', 'commit'), [pytest.param(4, 'cd2ade7b', marks=pytest.mark.long), (5, 'd985fbdb')]
+)
 async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(
     release: int, commit: str, tmp_path: Path
 ) -> None:

@@ -21,7 +21,7 @@ LIMIT = 120
 """Seconds that a benchmark may take."""
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
     """The runs are short. Systems such as etcd are left out, so ratios to them are not measured."""
     result = subprocess.run(
@@ -81,7 +81,7 @@ def test_directory_of_a_benchmark_may_be_relative(tmp_path: Path) -> None:
     assert 'files: ' in result.stdout, result.stderr
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_size_benchmark_prints_its_tables(tmp_path: Path) -> None:
     """Each kind of data has a table with all steps."""
     result = subprocess.run(

@@ -9,7 +9,7 @@ import pytest
 ROOT = Path(__file__).parents[3]
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_crowds_are_served_before_and_after_a_failover(tmp_path: Path) -> None:
     """The times are not checked, because the machine may be busy."""
     result = subprocess.run(

@@ -13,6 +13,7 @@ PYTEST = '-m', 'pytest', '-p', 'no:cacheprovider'
 pytestmark = pytest.mark.more
 
 
+@pytest.mark.long  # `test_examples` also runs it, with a user's configuration
 def test_example_passes(tmp_path: Path) -> None:
     """The first line of the example gives this command."""
     done = run_python(*PYTEST, EXAMPLE, CONSENSUAL_TRACES=str(tmp_path))
@@ -20,6 +21,7 @@ def test_example_passes(tmp_path: Path) -> None:
     assert '2 passed' in done.stdout
 
 
+@pytest.mark.long  # the next test also runs the property test in such a copy
 def test_copy_of_the_example_passes_in_another_folder(tmp_path: Path) -> None:
     """Users copy the file, and may not have the same plugins and configuration."""
     example = tmp_path / EXAMPLE.name

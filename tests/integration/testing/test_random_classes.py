@@ -11,8 +11,9 @@ from consensual.testing import check_commands
 from tests.unit.testing.random_classes import HEADER, write_class
 
 
-@pytest.mark.more
-@pytest.mark.parametrize(('first', 'count'), [(0, 100), (100, 100)])
+@pytest.mark.parametrize(
+    ('first', 'count'), [(0, 40), pytest.param(40, 160, marks=pytest.mark.long)]
+)
 def test_class_that_follows_the_rules_passes(
     first: int, count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

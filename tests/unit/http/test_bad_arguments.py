@@ -28,6 +28,7 @@ from consensual.raft.errors import (
 )
 from consensual.testing.free_ports import free_url
 from tests.support import cluster as nodes
+from tests.support.marks import seeds
 from tests.unit.objects.clusters import one_node
 
 pytestmark = pytest.mark.asyncio
@@ -179,8 +180,7 @@ def state_of(type_):
     return State()
 
 
-@pytest.mark.more
-@pytest.mark.parametrize('seed', range(60))
+@pytest.mark.parametrize('seed', seeds(quick=0, more=21, total=60))
 async def test_no_json_stops_a_node(seed):
     random, url, outcomes = Random(seed), free_url(), Counter()
     type_, value = draw_type(random, seed % 3)

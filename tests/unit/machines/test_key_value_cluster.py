@@ -109,7 +109,7 @@ def run_with_faults(seed: int, make_store: Callable[[], KeyValueStore]) -> tuple
         return simulation.history, check(simulation.history, StoreModel())
 
 
-@pytest.mark.parametrize('seed', seeds(quick=1, total=12))
+@pytest.mark.parametrize('seed', seeds(quick=1, more=6, total=12))
 @pytest.mark.more
 def test_store_is_linearizable_under_faults(seed: int) -> None:
     """Also, each version has one value, and a later write has a greater version.
@@ -161,7 +161,7 @@ def draw_request_with_ttl(random: Random) -> ClientRequest:
     return ClientRequest(action, parameters if action == 'put' else parameters | {'expected': None})
 
 
-@pytest.mark.parametrize('seed', seeds(quick=0, total=6))
+@pytest.mark.parametrize('seed', seeds(quick=0, more=3, total=6))
 def test_keys_expire_equally_on_all_nodes(seed: int) -> None:
     """The faults include changes of leaders and clocks.
 

@@ -96,7 +96,7 @@ def run_with_faults(seed: int, ttl: float, releases: float, action: str = 'acqui
         return simulation.history
 
 
-@pytest.mark.parametrize('seed', seeds(quick=1, total=8))
+@pytest.mark.parametrize('seed', seeds(quick=1, more=4, total=8))
 @pytest.mark.more
 def test_lock_is_linearizable_under_faults(seed: int) -> None:
     """Each token belongs to one owner. The leases are too long to end during the test."""
@@ -115,7 +115,7 @@ def test_lock_is_linearizable_under_faults(seed: int) -> None:
 
 @pytest.mark.more
 @pytest.mark.parametrize('action', [pytest.param('acquire', marks=pytest.mark.more), 'join_queue'])
-@pytest.mark.parametrize('seed', seeds(quick=1, total=8))
+@pytest.mark.parametrize('seed', seeds(quick=1, more=4, total=8))
 def test_lock_is_not_granted_again_before_its_lease_ends(seed: int, action: str) -> None:
     """No lock is released, and no owner that was refused uses its place in the queue.
 

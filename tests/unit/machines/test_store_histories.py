@@ -234,7 +234,7 @@ def find_early_command(log: LogOfCommands, operations: list[Operation]) -> str:
 
 
 @pytest.mark.parametrize('expiry_limit', [EXPIRY_LIMIT, 1])
-@pytest.mark.parametrize('seed', seeds(quick=1, more=8, total=30))
+@pytest.mark.parametrize('seed', seeds(quick=1, more=4, total=30))
 @pytest.mark.more
 def test_transactions_leases_and_watches_are_correct_under_faults(
     monkeypatch: pytest.MonkeyPatch, seed: int, expiry_limit: int

@@ -54,7 +54,7 @@ def test_daily_job_runs_once_although_it_is_started_with_each_restart(
     assert len(runs) == 1
 
 
-@pytest.mark.parametrize('seed', seeds(quick=2, more=6, total=20))
+@pytest.mark.parametrize('seed', seeds(quick=2, more=3, total=20))
 @pytest.mark.more
 def test_bodies_never_overlap_and_nothing_is_left_after_faults_and_timeouts(seed: int) -> None:
     """No process is paused here, so a holder's deadline passes before that of the cluster."""

@@ -364,6 +364,7 @@ class Alarm:
         self.rung = ''.join(self.names)
 
 
+@pytest.mark.more
 @pytest.mark.parametrize('call', ['set_from_a_set', 'set_plainly'])
 def test_check_commands_finds_a_timer_that_differs(call: str) -> None:
     with pytest.raises(CopiesDiffer, match='from_a_set'):

@@ -83,7 +83,7 @@ def ending_of(report: Report) -> str:
     return 'complete' if report.error is None else 'unknown' if report.unknown else 'not sent'
 
 
-@pytest.mark.parametrize('seed', seeds(quick=1, total=8))
+@pytest.mark.parametrize('seed', seeds(quick=1, more=4, total=8))
 @pytest.mark.more
 def test_bulk_calls_are_applied_once_and_in_order(seed: int) -> None:
     simulate(seed)

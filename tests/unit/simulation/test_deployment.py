@@ -13,7 +13,7 @@ from consensual.testing.soak.workload import FinalState
 from tests.support.marks import seeds
 
 
-@pytest.mark.parametrize('seed', seeds(quick=1, more=8, total=15))
+@pytest.mark.parametrize('seed', seeds(quick=1, more=3, total=15))
 @pytest.mark.more
 def test_misbehaving_callers_get_right_answers_under_faults(seed: int) -> None:
     report = run_deployment(seed, 20)

@@ -12,16 +12,15 @@ from tests.unit.simulation.mixed_cluster import MixedCluster
 from tests.unit.simulation.upgrade_histories import run
 
 
-@pytest.mark.parametrize('seed', seeds(quick=2, total=24))
+@pytest.mark.parametrize('seed', seeds(quick=2, more=12, total=24))
 @pytest.mark.more
 def test_nodes_of_three_releases_stay_equal_and_can_be_upgraded(seed: int) -> None:
     run(seed, steps=8)
 
 
-@pytest.mark.more
-@pytest.mark.parametrize('seed', range(100, 150))
+@pytest.mark.parametrize('seed', seeds(quick=0, more=15, total=50))
 def test_the_same_in_long_histories(seed: int) -> None:
-    run(seed)
+    run(100 + seed)
 
 
 @pytest.fixture(name='cluster')

@@ -93,7 +93,7 @@ def run_with_faults(
         settle(simulation)
 
 
-@pytest.mark.parametrize('seed', seeds(quick=1, more=20, total=60))
+@pytest.mark.parametrize('seed', seeds(quick=1, more=8, total=60))
 @pytest.mark.more
 def test_there_is_no_false_alarm_under_faults(seed: int) -> None:
     """Snapshots, restarts, re-admissions and changes of the membership make no copy differ."""

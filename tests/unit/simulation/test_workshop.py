@@ -2,13 +2,11 @@
 
 import pytest
 
+from tests.support.marks import seeds
 from tests.unit.simulation.workshop import main, play
 
 
-@pytest.mark.parametrize(
-    'seed', [*range(2), *(pytest.param(seed, marks=pytest.mark.more) for seed in range(2, 20))]
-)
-@pytest.mark.more
+@pytest.mark.parametrize('seed', seeds(quick=0, more=8, total=20))
 def test_jobs_permits_timers_watchers_and_waiters_survive_faults(seed: int) -> None:
     totals, broken = play(seed)
     assert (broken, totals['leases'] > 0) == ([], True)

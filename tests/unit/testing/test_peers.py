@@ -50,7 +50,7 @@ def test_settle_reports_peers_that_do_not_form_a_cluster(monkeypatch: pytest.Mon
     assert [broken.invariant for broken in simulation.broken] == ['peers_form_a_cluster']
 
 
-@pytest.mark.parametrize('seed', seeds(quick=2, more=80, total=250))
+@pytest.mark.parametrize('seed', seeds(quick=2, more=30, total=250))
 @pytest.mark.more
 def test_one_cluster_forms_despite_faults(seed: int) -> None:
     """The faults begin together with the nodes. With no seed here, all disks are lost at once."""

@@ -257,7 +257,7 @@ def test_founding_survives_a_crash_at_any_step(name: str, is_disk_lost: bool) ->
     assert count > 50, 'the founding took so few steps that the test missed most of it'
 
 
-@pytest.mark.parametrize('seed', seeds(quick=20, more=400, total=1000))
+@pytest.mark.parametrize('seed', seeds(quick=20, more=150, total=1000))
 def test_founding_succeeds_in_random_histories(seed: int) -> None:
     """Nodes start late, crash, lose disks and are cut off. See `bootstrap_histories`."""
     run(seed, 'abcd' if seed % 4 == 3 else 'abc')
