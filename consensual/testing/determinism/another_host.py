@@ -83,8 +83,11 @@ def imitate() -> None:
     _drop_assertions()
 
 
-def differ(differences: frozenset[str]) -> None:
-    """Turn on the `DIFFERENCES` with these names, and turn off the rest."""
+def differ(differences: frozenset[str], directory: str | None = None) -> None:
+    """Turn on the `DIFFERENCES` with these names, and turn off the rest.
+
+    directory: the current directory, unless that differs. Default: where this process started.
+    """
     global _seconds_later, _has_other_name  # noqa: PLW0603 - a process is on one host
     _seconds_later = SECONDS_LATER if 'time' in differences else 0
     _has_other_name = 'host' in differences
@@ -95,7 +98,7 @@ def differ(differences: frozenset[str]) -> None:
         _set_variable(
             name, 'another' if 'environment' in differences else _usual_variables.get(name)
         )
-    os.chdir(os.sep if 'directory' in differences else _default_directory)
+    os.chdir(os.sep if 'directory' in differences else directory or _default_directory)
     sys.stdout = sys.stderr
 
 

@@ -43,6 +43,8 @@ class Host:
             self._start()
         assert self._process is not None  # noqa: S101 - for mypy
         assert self._process.stdin is not None  # noqa: S101
+        with suppress(FileNotFoundError):  # the child may have started in another directory
+            request = request._replace(directory=os.getcwd())  # noqa: PTH109 - a string is needed
         self._is_busy = True
         with suppress(BrokenPipeError):  # then `end` returns an error
             pickle.dump((_absolute_path(), request), self._process.stdin)

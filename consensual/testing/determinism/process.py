@@ -66,6 +66,7 @@ class Request(NamedTuple):
     restarts: whether to restore the state from a snapshot after each call, in a new process.
     differences: the names of the `another_host.DIFFERENCES` that are turned on.
     explains: whether to fill in `Step.inputs`, `Report.suspects` and `Report.constants`.
+    directory: the current directory of the test, if it still exists; set by `Host.begin`.
     """
 
     make: bytes
@@ -75,6 +76,7 @@ class Request(NamedTuple):
     restarts: bool = False
     differences: frozenset[str] = frozenset()
     explains: bool = False
+    directory: str | None = None
 
 
 class Step(NamedTuple):
@@ -178,7 +180,7 @@ def _result_or_error(function: Callable[[], Result]) -> tuple[Result | None, str
 def _respond(make: Callable[[], Any], request: Request) -> Report:
     """Apply the calls of a request. The modules of the user have just been imported."""
     made = make()
-    another_host.differ(request.differences)
+    another_host.differ(request.differences, request.directory)
     machine = plain_machine(made, request.initial)
     state = request.state if request.state is not None else _read(machine)[0]
     if request.restarts and isinstance(machine, SupportsSnapshot):

@@ -43,6 +43,26 @@ def test_fault_is_found_and_explained(
     assert re.search(message, str(caught.value)), str(caught.value)
 
 
+def test_use_of_files_is_found_whatever_directory_an_earlier_check_had(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other processes are reused, and may have started in a directory without the file."""
+
+    @dataclass
+    class Reader:
+        text: str = ''
+
+        @command
+        def read(self) -> None:
+            self.text = Path('only here.txt').read_text(encoding='utf-8')
+
+    check_commands(Shop, [('buy', 'ann', 'tea')])
+    (tmp_path / 'only here.txt').write_text('text', encoding='utf-8')
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(CopiesDiffer, match='It uses files in the current directory'):
+        check_commands(Reader, ['read'])
+
+
 RATES = {'tea': 2}
 table: Optional[dict[int, int]] = None
 
