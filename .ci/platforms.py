@@ -2,7 +2,7 @@
 
     newest          the first tier and the programs, on the newest Python; prints `benchmarks cost`
     free-threaded   the tests with threads, on a Python without the GIL
-    windows         the first tier and the programs, on Python for Windows under wine
+    windows         some of the first tier, and the programs, on Python for Windows under wine
 
 The default is all steps. The programs are the demo, that of the README, and `consensual serve`.
 Each Python comes from conda-forge, by micromamba, and is kept in `build/`. `.ci/tools` installs
@@ -40,6 +40,12 @@ PROGRAMS = (
     'tests/integration/processes/test_documented_program.py',
     'tests/integration/processes/test_every_system.py',
 )
+USING_THE_SYSTEM = [
+    f'tests/unit/{folder}' for folder in ('cli', 'etcd', 'host', 'http', 'raft/node', 'storage')
+]
+"""The tests with files, sockets, signals and clocks. Wine needs twice as long for the first tier,
+which `windows -- -n 3` runs."""
+
 WITH_THREADS = re.compile(r'Thread|Blocking|to_thread|SQLiteStorage')
 NOT_NEEDED = 'import-linter', 'mypy', 'ruff', 'types-'
 """Beginnings of the lines in requirements-tests.txt that only the checks need."""
@@ -127,15 +133,15 @@ def install_packages(python: str | Path, *options: str | Path, without: Sequence
 
 
 def run_tests(
-    python: Command, arguments: list[str], variables: dict[str, str] | None, *, spare: int = 0
+    python: Command, tests: list[str], arguments: list[str], variables: dict[str, str] | None = None
 ) -> bool:
-    """Run the first tier and the programs, or only pytest with the arguments if there are any.
+    """Run unit tests and the programs, or only pytest with the user's arguments if there are any.
 
-    spare: see `in_parallel`.
+    tests: the arguments of pytest for the unit tests.
     """
     pytest = *python, '-m', 'pytest', '--color=no', *SELECTIONS['']
     commands = [
-        [*pytest, *in_parallel(spare=spare)],
+        [*pytest, *tests],
         [*pytest, '--numprocesses=2', '--dist=loadfile', *PROGRAMS],
         [*python, '-m', 'consensual', 'demo'],
     ]
@@ -150,7 +156,7 @@ def on_newest(arguments: list[str]) -> bool:
     python = install_python(f'python-{NEWEST}', f'python={NEWEST}', 'pip') / 'bin' / 'python'
     if not install_packages(python):
         return False
-    has_passed = run_tests([python], arguments, None)
+    has_passed = run_tests([python], in_parallel(), arguments)
     if arguments:
         return has_passed
     return print_cost(python) and has_passed
@@ -186,7 +192,7 @@ def on_free_threaded(arguments: list[str]) -> bool:
     ]
     # grpcio has no wheels for this build.
     return install_packages(python, without=['grpcio']) and run_tests(
-        [python], arguments or [*in_parallel(), *files], None
+        [python], [], arguments or [*in_parallel(), *files]
     )
 
 
@@ -208,7 +214,8 @@ def on_windows(arguments: list[str]) -> bool:
         return False
     with started_wine(folder) as variables:
         # Each system call waits for wine's server, which leaves a CPU idle.
-        return run_tests(['wine', folder / 'python.exe'], arguments, variables, spare=1)
+        tests = [*in_parallel(spare=1), *USING_THE_SYSTEM]
+        return run_tests(['wine', folder / 'python.exe'], tests, arguments, variables)
 
 
 @contextmanager
