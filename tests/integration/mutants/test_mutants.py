@@ -13,10 +13,8 @@ from tests.integration.mutants.survivors import HARMLESS, OUT_OF_REACH
 
 BY_TESTS = (*TESTED, *HARMLESS, *OUT_OF_REACH)
 
-QUICK = ('unfinished_write_counts_as_done',)
+QUICK = 'acknowledges_before_durable', 'applies_every_copy', 'unfinished_write_counts_as_done'
 SLOWER = (
-    'acknowledges_before_durable',
-    'applies_every_copy',
     'applies_while_another_is_awaited',  # its simulation would not end
     'chunks_are_deleted_while_they_are_sent',
     'client_resends_under_a_new_number',
@@ -63,7 +61,7 @@ def test_mutant_that_the_simulator_does_not_kill_has_a_test(mutant: Mutant) -> N
 
 
 @pytest.mark.parametrize(
-    'name', [*QUICK, *(pytest.param(name, marks=pytest.mark.more) for name in SLOWER)]
+    'name', [*QUICK, *(pytest.param(name, marks=pytest.mark.long) for name in SLOWER)]
 )
 def test_mutant_is_killed(name: str) -> None:
     (mutant,) = (mutant for mutant in MUTANTS if mutant.name == name)

@@ -35,9 +35,10 @@ def make_store_not_deterministic(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.more
-def test_60_random_clusters_violate_no_rule(capsys: Output, tmp_path: Path) -> None:
+@pytest.mark.parametrize('seconds', ['10', pytest.param('20', marks=pytest.mark.long)])
+def test_60_random_clusters_violate_no_rule(seconds: str, capsys: Output, tmp_path: Path) -> None:
     """All invariants hold, and the histories of all clients are linearizable."""
-    status = main(['soak', '--seeds', '60', '--seconds', '20', '--traces', str(tmp_path)])
+    status = main(['soak', '--seeds', '60', '--seconds', seconds, '--traces', str(tmp_path)])
     output = capsys.readouterr().out
     assert status == 0, output
     assert output.startswith('60 seeds, ')
