@@ -43,8 +43,10 @@ PROGRAMS = (
 USING_THE_SYSTEM = [
     f'tests/unit/{folder}' for folder in ('cli', 'etcd', 'host', 'http', 'raft/node', 'storage')
 ]
-"""The tests with files, sockets, signals and clocks. Wine needs twice as long for the first tier,
-which `windows -- -n 3` runs."""
+"""The tests with files, sockets, signals and clocks, which CI runs under wine.
+
+The whole first tier takes twice as long: `python .ci/platforms.py windows -- -n 3`.
+"""
 
 WITH_THREADS = re.compile(r'Thread|Blocking|to_thread|SQLiteStorage')
 NOT_NEEDED = 'import-linter', 'mypy', 'ruff', 'types-'
