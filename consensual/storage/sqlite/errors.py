@@ -18,7 +18,7 @@ from consensual.raft.errors import (
     StorageFull,
     StorageLocked,
 )
-from consensual.storage.sqlite.files import target_of, wal_of
+from consensual.storage.sqlite.files import is_directory, is_file, target_of, wal_of
 
 _NO_SPACE = {errno.ENOSPC, errno.EFBIG, getattr(errno, 'EDQUOT', errno.ENOSPC)}
 """The error numbers of a full disk, of the file size limit, and of a quota (not on Windows)."""
@@ -153,11 +153,18 @@ def _primary_code(error: sqlite3.Error) -> int:
 
 def _why_not_opened(path: Path) -> str:
     """Return why SQLite could not open the file, and what to do."""
-    if path.is_dir():
-        return 'it is a directory; give the path of a file in it'
-    if not path.parent.is_dir():
-        return f'the directory {path.parent} does not exist; create it first'
-    return 'check that this process may read and write the file and its directory'
+    advice = 'check that this process may read and write the file and its directory'
+    try:
+        if is_directory(path):
+            return 'it is a directory; give the path of a file in it'
+        if not is_directory(path.parent):
+            return f'the directory {path.parent} does not exist; create it first'
+        # Not by opening the file: closing it would release the locks that this process has on it.
+        if is_file(path) and not os.access(path, os.R_OK):
+            return f'{os.strerror(errno.EACCES)}; {advice}'
+    except OSError as error:
+        return f'{error.strerror}; {advice}'
+    return advice
 
 
 def _has_space(path: Path) -> bool:

@@ -174,13 +174,36 @@ def test_error_names_the_file_that_cannot_be_written(folder: Path, capsys: Outpu
 
 @pytest.mark.skipif(os.name != 'posix' or os.getuid() == 0, reason='needs file modes that apply')
 @pytest.mark.parametrize(
-    'line', ['storage verify data/node.db', f'storage discard data/node.db {NODE}']
+    ('line', 'expected'),
+    [
+        ('storage verify data/node.db', 2),
+        ('storage inspect data/node.db', 2),
+        ('storage export data/node.db', 2),
+        ('storage readdress data/node.db http://127.0.0.1:PORT', 2),
+        (f'storage discard data/node.db {NODE}', 2),
+        ('state --backup data/node.db', 2),
+        (f'backup data/backup.db {NODE}', 2),
+        (f'backup data/backups/backup.db {NODE}', 2),
+        (f'{SERVE} data', 1),
+        (f'{SERVE} data/a', 2),
+    ],
 )
-def test_folder_that_cannot_be_read_is_not_reported_as_damaged(
-    line: str, folder: Path, capsys: Output
+def test_file_in_a_forbidden_folder_is_called_neither_missing_nor_damaged(
+    line: str, expected: int, folder: Path, capsys: Output
 ) -> None:
     """`serve` creates a folder that only its own user can read."""
     (folder / 'data').mkdir(mode=0)
+    status, error = run_line(line, capsys)
+    assert 'Permission denied' in error
+    assert status == expected
+
+
+@pytest.mark.skipif(os.name != 'posix' or os.getuid() == 0, reason='needs file modes that apply')
+@pytest.mark.parametrize(
+    'line', ['storage verify file', f'storage discard file {NODE}', 'state --backup file']
+)
+def test_forbidden_file_is_called_forbidden(line: str, folder: Path, capsys: Output) -> None:
+    (folder / 'file').chmod(0)
     status, error = run_line(line, capsys)
     assert 'Permission denied' in error
     assert status == 2

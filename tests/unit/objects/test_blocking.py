@@ -15,6 +15,7 @@ from consensual import BlockingCluster
 from consensual._host import portal
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, ProcessorFailed
 from consensual.testing.free_ports import free_url
+from tests.support.files import names_in
 from tests.unit.objects.clusters import LIMIT, blocking_node, output_of, start_thread
 from tests.unit.objects.stock import Stock
 
@@ -227,7 +228,7 @@ print(cluster.run(cluster.state.take('apple')))
 def test_cluster_can_be_stopped_when_the_program_ends(tmp_path: Path) -> None:
     """Python starts no thread pools then. Without files left open, the last step is complete."""
     assert output_of(STOPPED_AT_EXIT, free_url(), tmp_path) == 'True\nstopped\n'
-    assert [file.suffix for file in tmp_path.iterdir()] == ['.db']
+    assert [Path(name).suffix for name in names_in(tmp_path)] == ['.db']
 
 
 FORKING_PROGRAM = """

@@ -14,6 +14,7 @@ from consensual.raft.core.log import Command, NoOp, OpenSession, Reconfiguration
 from consensual.storage import SQLiteStorage
 from consensual.storage.sqlite.files import wal_of
 from consensual.storage.sqlite.schema import meta_row
+from tests.support.files import names_in
 
 ALICE = Member('alice:1', 'http://alice:1', 'incarnation of alice')
 HARD_STATE = HardState(
@@ -170,4 +171,9 @@ def written_in(log: bytes) -> int:
 
 def files_beside(path: Path) -> Sequence[str]:
     """Return the names of this file and of those that SQLite keeps for it, such as its log."""
+    return names_in(path.parent, f'{path.name}*')
+
+
+def all_files_beside(path: Path) -> Sequence[str]:
+    """Like `files_beside`, but always include an empty log, as of a database that is open."""
     return sorted(other.name for other in path.parent.glob(f'{path.name}*'))

@@ -1,5 +1,6 @@
 """Backup files: they are complete or do not exist, and damage is noticed."""
 
+import os
 import stat
 import sys
 from pathlib import Path
@@ -145,3 +146,12 @@ async def test_other_files_are_not_taken_for_a_backup(tmp_path: Path) -> None:
     ):
         with pytest.raises(StorageError, match=reason):
             read_backup(path)
+
+
+@pytest.mark.skipif(os.name != 'posix' or os.getuid() == 0, reason='needs file modes that apply')
+def test_forbidden_folder_raises_the_documented_error(tmp_path: Path) -> None:
+    (tmp_path / 'private').mkdir(mode=0)
+    with pytest.raises(StorageFailed, match='Permission denied'):
+        read_backup(tmp_path / 'private' / 'backup.db')
+    with pytest.raises(StorageFailed, match='Permission denied'):
+        write_backup(tmp_path / 'private' / 'backups' / 'backup.db', BACKUP)

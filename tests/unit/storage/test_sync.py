@@ -72,6 +72,11 @@ def record_syncs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unsynced: None
     return synced
 
 
+def without_logs(names: list[str]) -> list[str]:
+    """Leave out the files that Apple's SQLite keeps beside a closed database."""
+    return [name for name in names if not name.endswith(('-wal', '-shm'))]
+
+
 def test_name_of_a_new_database_is_synced(tmp_path: Path, synced: Synced) -> None:
     load(tmp_path / 'node.db')
     assert synced == {tmp_path: ['node.db', 'node.db-wal']}
@@ -95,7 +100,7 @@ async def test_new_directory_of_serve_is_synced(
 
 def test_final_name_of_a_backup_is_synced(tmp_path: Path, synced: Synced) -> None:
     write_backup(tmp_path / 'backup.db', BACKUP)
-    assert synced[tmp_path] == ['backup.db']
+    assert without_logs(synced[tmp_path]) == ['backup.db']
 
 
 def test_new_name_of_a_readdressed_file_is_synced(tmp_path: Path, synced: Synced) -> None:
@@ -104,7 +109,7 @@ def test_new_name_of_a_readdressed_file_is_synced(tmp_path: Path, synced: Synced
         hard_state = replace(HARD_STATE, is_attached=False, node_id='a')
         database.write(replace(append(1), hard_state=hard_state))
     assert adopt_readdressed([tmp_path / 'old.db'], URL('memory://a'), tmp_path / 'new.db')
-    assert synced[tmp_path] == ['new.db']
+    assert without_logs(synced[tmp_path]) == ['new.db']
 
 
 def test_names_of_a_rescued_file_and_its_directory_are_synced(
