@@ -104,6 +104,29 @@ async def test_oldest_connection_without_an_authorised_request_is_closed() -> No
             writer.close()
 
 
+async def test_warning_about_a_burst_of_connections_names_the_limit_to_raise(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with served() as (url, _):
+        opened = await connect(url, UNAUTHORISED_LIMIT + 1)
+        assert await opened[0][0].read() == b''
+        for _, writer in opened:
+            writer.close()
+    assert 'ulimit -n' in caplog.text
+
+
+async def test_port_keeps_accepting_after_a_connection_without_an_address(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """On macOS, that happens if a client resets an IPv6 connection while it is queued."""
+    accept = socket.accept
+    async with served() as (url, _), ClientSession(headers=AUTHORISED) as session:
+        monkeypatch.setattr(socket, 'accept', lambda self: (accept(self)[0], None))
+        create_connection((url.host, url.port)).close()
+        async with session.get(url) as response:
+            assert await response.text() == 'done'
+
+
 async def test_connection_with_a_refused_request_still_counts_as_unauthorised() -> None:
     """The port closes this connection like one without any request."""
     async with served() as (url, _):
