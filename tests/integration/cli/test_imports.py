@@ -1,0 +1,21 @@
+"""A command that sends one request does not load the code that runs a node."""
+
+import pytest
+
+from consensual.testing.free_ports import free_url
+from tests.unit.testing.programs import run_python
+
+LIST_MODULES = """
+import sys
+from consensual.cli import main
+print(main(sys.argv[1:]), *sys.modules)
+"""
+
+
+@pytest.mark.parametrize('line', ['probe', 'status', 'kv get a'])
+def test_short_command_loads_neither_the_driver_nor_the_store(line):
+    done = run_python('-c', LIST_MODULES, *line.split(), '--node', free_url())
+    status, *modules = done.stdout.splitlines()[-1].split()
+    assert status == '3', done.stderr
+    unneeded = {'consensual.raft.driver', 'consensual.machines.kv.machine', 'consensual.cli.serve'}
+    assert not unneeded & {*modules}
