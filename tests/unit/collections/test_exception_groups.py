@@ -42,6 +42,34 @@ async def test_mixed_group_is_retried():
     assert status == JobStatus('failed', 2, 'FailJob: a; OSError: b')
 
 
+async def test_stored_error_keeps_the_message_of_a_group():
+    status = await status_after(ExceptionGroup('invoice 17 was rejected', [FailJob('no VAT')]))
+    error = 'ExceptionGroup: invoice 17 was rejected (1 sub-exception); FailJob: no VAT'
+    assert status == JobStatus('failed', 1, error)
+
+
+async def test_stored_error_keeps_the_note_on_the_error_of_a_task_group():
+    async def handle(_):
+        try:
+            await fail_in_tasks(OSError('no route'))
+        except Exception as error:
+            error.add_note('while mailing invoice 17')
+            raise
+
+    async with one_node(queue := Queue[int]()), worker_of(queue, handle, retry=RETRY):
+        status = await queue.wait(await queue.put(1))
+    assert status.error.endswith('while mailing invoice 17; OSError: no route')
+
+
+async def test_messages_of_many_groups_hide_no_cause():
+    group = OSError('no route')
+    for number in range(10):
+        group = ExceptionGroup(f'step {number} ' * 50, [group])
+    status = await status_after(group)
+    assert 'OSError: no route' in status.error
+    assert len(status.error) <= MAX_ERROR
+
+
 async def test_longest_delay_counts():
     began_at = now()
     await status_after(RetryJob(5), RetryJob(60), OSError(), FailJob())
