@@ -1,12 +1,15 @@
 """`check_commands` finds commands that differ between nodes, and has no false alarms."""
 
 import logging
+import os
 import random
 import re
 import socket
+import sys
 from dataclasses import dataclass, field
 from datetime import date
 from functools import cache
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Optional
 
@@ -61,6 +64,47 @@ def test_use_of_files_is_found_whatever_directory_an_earlier_check_had(
     monkeypatch.chdir(tmp_path)
     with pytest.raises(CopiesDiffer, match='It uses files in the current directory'):
         check_commands(Reader, ['read'])
+
+
+READS_SETTINGS = """
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from consensual import command
+
+settings = [os.environ.get(name) for name in ('SHOP_DATABASE', 'SHOP_DEBUG', 'PORT')]
+if settings != ['sqlite://', None, '81']:
+    raise RuntimeError(settings)
+Path('settings.toml').read_bytes()
+
+@dataclass
+class Counter:
+    value: int = 0
+
+    @command
+    def add(self) -> None:
+        self.value += 1
+"""
+
+
+def test_module_is_imported_in_the_environment_of_the_test_whatever_an_earlier_check_had(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv('SHOP_DEBUG', '1')
+    check_commands(Shop, [('buy', 'ann', 'tea')])
+    monkeypatch.delenv('SHOP_DEBUG')
+    monkeypatch.setenv('SHOP_DATABASE', 'sqlite://')
+    monkeypatch.setenv('PORT', '81')
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / 'settings.toml').touch()
+    module = tmp_path / 'reads_settings.py'
+    module.write_text(READS_SETTINGS, encoding='utf-8')
+    os.utime(module, (0, 0))  # a newer file would restart the other processes
+    try:
+        check_commands(import_module(module.stem).Counter, ['add'])
+    finally:
+        sys.modules.pop(module.stem, None)
 
 
 RATES = {'tea': 2}
