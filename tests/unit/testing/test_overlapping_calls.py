@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
+from unittest.mock import Mock
 
 import pytest
 
@@ -141,3 +142,14 @@ async def test_each_task_learns_of_a_deadlock(simulation):
     calls = [node.machine.read() for node in simulation]
     errors = await asyncio.gather(*calls, return_exceptions=True)
     assert [*map(type, errors)] == [Deadlock] * 3
+
+
+@pytest.mark.asyncio
+async def test_gather_lists_the_tasks_only_once(monkeypatch):
+    """To list them for each call would take quadratic time."""
+    all_tasks = Mock(wraps=asyncio.all_tasks)
+    monkeypatch.setattr(asyncio, 'all_tasks', all_tasks)
+    with Simulation(Seat) as simulation:
+        (node,) = simulation.start_cluster(1)
+        assert await asyncio.gather(*(node.machine.read() for _ in range(50))) == [''] * 50
+        assert all_tasks.call_count == 1
