@@ -1,5 +1,9 @@
 # consensual serve as an image; the stage `test` runs the test suite.
 FROM python:3.13-slim AS test
+# `--more` installs uWSGI and sysv_ipc, which have no wheels.
+# hadolint ignore=DL3008
+RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev \
+    && rm -rf /var/lib/apt/lists/*
 WORKDIR /consensual
 COPY requirements*.txt ./
 COPY .ci/environment.py .ci/requirements*.txt .ci/
