@@ -12,7 +12,7 @@ import subprocess
 import sys
 
 from environment import LOCK, ROOT, create, install_packages, python_of
-from run_tests import in_parallel
+from run_tests import PYTEST, in_parallel
 
 FOLDER = ROOT / 'build' / 'oldest'
 TOOLS = (
@@ -53,8 +53,8 @@ def main() -> int:
         oldest = [f'{name}=={version}' for name, version in re.findall(r'([\w-]+)>=([\d.]+)', text)]
         install_packages(FOLDER, *tools, *oldest)
         print('== tests with', *oldest, flush=True)
-        options = '-m', 'not long', *in_parallel(spare=1)
-        pytest = [python_of(FOLDER), '-m', 'pytest', *options, *tests]
+        options = '-m', 'not long and not (unit and more)', *in_parallel(spare=1)
+        pytest = [python_of(FOLDER), *PYTEST, *options, *tests]
         variables = os.environ | {'PYTHONDONTWRITEBYTECODE': ''}
         status |= subprocess.run(pytest, cwd=ROOT, env=variables, check=False).returncode != 0
     return status

@@ -3,10 +3,12 @@
 import asyncio
 import os
 import signal
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Self
+from typing import ClassVar, Self
+from weakref import WeakSet
 
 TIMEOUT = 60
 """The default timeout of `killed_at_the_end`, in seconds."""
@@ -19,7 +21,11 @@ class Program:
     folder: its working directory; by default that of the tests.
     environment: additional environment variables.
     log: the lines that its processes have printed.
+    printed_at: the time of the last of them.
     """
+
+    instances: ClassVar[WeakSet['Program']] = WeakSet()
+    """All programs, for the report on a failed test; see `tests.support.failures`."""
 
     def __init__(
         self,
@@ -31,12 +37,14 @@ class Program:
         self.command = command
         self.environment = environment or {}
         self.log: list[str] = []
+        self.printed_at = 0.0
         self._working_directory = folder
         self._process: asyncio.subprocess.Process | None = None
         self._reading: asyncio.Task[None] | None = None
         self._first_line = 0  # of the current process, in `log`
         self._is_open = False  # whether its output can continue
         self._changed = asyncio.Condition()  # a line was printed, or the output has ended
+        self.instances.add(self)
 
     def __repr__(self) -> str:
         return f'Program({" ".join(map(str, self.command))})'
@@ -60,6 +68,7 @@ class Program:
         assert process.stdout is not None
         async for line in process.stdout:
             self.log.append(line.decode())
+            self.printed_at = time.time()
             await self._notify()
         self._is_open = False
         await self._notify()
