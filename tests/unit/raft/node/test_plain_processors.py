@@ -314,3 +314,22 @@ async def test_learner_whose_cluster_is_gone_is_told_how_to_start_again():
         cluster.seen('b').clear()
         await cluster.attach()
         assert cluster.seen('b') == NUMBERS
+
+
+async def test_learner_whose_voter_was_replaced_and_erased_does_not_report_a_lost_quorum():
+    async with Joins() as cluster:
+        a, b = cluster['a'], cluster['b']
+        cluster.cut_at(8)
+        assert 'was dropped' in await a.attach_nodes(urls_of('b'))
+        await a.operations.attach_nodes(urls_of('c'))
+        await a.operations.leave()
+        await a.operations.reset()
+        await b.stop()
+        await b.start()
+        cluster.network.heal()
+        await asyncio.sleep(5)
+        (problem,) = (it for it in b.problems() if it.kind == 'leader')
+        assert 'has not finished joining' in problem.text
+        await cluster.attach(by='c')
+        assert cluster.seen('b') == NUMBERS
+        assert not [it for it in b.problems() if it.kind == 'leader']
