@@ -333,3 +333,14 @@ async def test_solo_ends_the_founding() -> None:
         await start(cluster, 'a')
         assert await cluster['a'].solo() is None
         assert await cluster['a'].execute('add', 'x') == 1
+
+
+async def test_upgrade_waits_for_the_last_node_and_names_it() -> None:
+    async with Cluster('', peers=urls_of('abc')) as cluster:
+        await start(cluster, 'ab')
+        async with asyncio.timeout(3):
+            with pytest.raises(ClusterForming, match='c does not reply'):
+                await cluster['a'].operations.upgrade(timeout=2)
+        upgrade = asyncio.create_task(cluster['a'].operations.upgrade())
+        await start(cluster, 'c')
+        assert await upgrade == cluster['a'].status.in_use
