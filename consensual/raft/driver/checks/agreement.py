@@ -86,7 +86,8 @@ class Agreement:
             self.has_differed = True
             self.fail(
                 f'the states of {differing[0]} and {voter.id} differ. A command was edited without '
-                'a flag in `changes`, or is not deterministic. For advice, run: consensual verify'
+                'a flag in `changes`, or is not deterministic, or a method that changes the state '
+                'lacks `@command`. For advice, run: consensual verify'
             )
         elif not self.awaited:
             self.digest = answer.digest
