@@ -37,6 +37,7 @@ async def test_page_lists_each_metric_and_each_route() -> None:
         metrics = set(re.findall(r'^# TYPE (consensual_\w+)', text, re.MULTILINE))
         assert set(re.findall(r'`(consensual_(?!part_)\w+)', METRICS)) == metrics
         routes = {(route.method, route.path) for route in Rest(cluster['a'], Open()).routes()}
+        routes.add(('GET', '/readyz'))  # `Receiver.start` adds it
         rows = re.findall(r'^\| `(GET|POST|DELETE) (/[a-z/{}]*)[?`]', PAGE, re.MULTILINE)
         documented = {
             (method, path.replace('{action}', '{name}').replace('{query}', '{name}'))
