@@ -13,11 +13,15 @@ import pytest
 from consensual._net.dns import find_addresses
 from consensual.etcd import EtcdApi
 from consensual.etcd.grpc.services import Members
-from consensual.raft import Node, communication
+from consensual.http import Client
+from consensual.http.client.connection import ClientConnection
+from consensual.raft import Node, ReceiverUnavailable, communication
 from consensual.testing.conformance.storage.killed_writes import run_in_fork
 from consensual.testing.free_ports import free_url
 from tests.support.host_names import resolve_names
 from tests.support.waiting import until
+from tests.unit.http.client_clusters import ServedCluster, error_of_calls
+from tests.unit.http.peers import listening, reply_of, sending_to
 from tests.unit.http.serving import Open
 
 
@@ -111,6 +115,68 @@ async def test_list_of_the_grpc_addresses_does_not_look_up_names_by_the_event_lo
     await members.close()
     await asyncio.gather(listing, return_exceptions=True)
     assert (names_of_loop, name_server.names) == ([], ['localhost'])
+
+
+async def answer_after_an_hour(name_server: SlowNameServer, patch: pytest.MonkeyPatch) -> None:
+    """Let the clock of the event loop jump during a lookup, which then succeeds."""
+    await until(lambda: name_server.names)
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+    patch.setattr(loop, 'time', lambda: clock() + 3600)
+    name_server.may_answer.set()
+
+
+@pytest.mark.asyncio(loop_factories=['asyncio'])
+async def test_slow_lookup_leaves_a_node_its_time_for_connecting(
+    name_server: SlowNameServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr('consensual._net.upgrade.LOOKUP_TIMEOUT', None)
+    async with listening() as node:
+        reply = asyncio.create_task(reply_of(node.url.with_host('localhost')))
+        await answer_after_an_hour(name_server, monkeypatch)
+        assert await reply == {'a': 1}
+
+
+@pytest.mark.asyncio(loop_factories=['asyncio'])
+async def test_slow_lookup_leaves_a_client_its_time_for_connecting(
+    name_server: SlowNameServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr('consensual._net.upgrade.LOOKUP_TIMEOUT', None)
+    async with ServedCluster(1) as cluster:
+        url = cluster.seeds[0].with_host('localhost')
+        connection = ClientConnection(url, on_response=lambda _: None, on_update=lambda: None)
+        opening = asyncio.create_task(connection.open(None, {}))
+        await answer_after_an_hour(name_server, monkeypatch)
+        await opening
+        assert connection.is_open
+        await connection.close()
+
+
+@pytest.mark.asyncio
+async def test_lookup_that_hangs_is_logged_and_named_before_it_ends(
+    name_server: SlowNameServer, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr('consensual._net.dns.SLOW_LOOKUP', 0)
+    monkeypatch.setattr('consensual.http.peer.sender.SLOW_LOOKUP', 0)
+    monkeypatch.setattr('consensual._net.upgrade.LOOKUP_TIMEOUT', None)
+    reason = "the DNS lookup of 'localhost' is slow"
+    async with listening() as node, sending_to(url := node.url.with_host('localhost')) as send:
+        first = asyncio.create_task(send({'a': 1}))
+        await until(lambda: reason in caplog.text)
+        with pytest.raises(ReceiverUnavailable, match=reason):
+            await send({})
+        async with Client([url]) as client:
+            await error_of_calls(client, reason)
+        name_server.may_answer.set()
+        assert await first == {'a': 1}
+
+
+@pytest.mark.asyncio
+@pytest.mark.usefixtures('name_server')
+async def test_attempt_does_not_wait_for_a_lookup_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr('consensual._net.upgrade.LOOKUP_TIMEOUT', 0.01)
+    with pytest.raises(ReceiverUnavailable, match="DNS lookup of 'localhost'"):
+        await reply_of(free_url().with_host('localhost'))
 
 
 @pytest.mark.more
