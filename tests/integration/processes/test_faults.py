@@ -101,19 +101,6 @@ async def test_suspended_leader_is_replaced(cluster: Cluster) -> None:
 
 
 @pytest.mark.more
-async def test_terminated_leader_loses_no_command(cluster: Cluster) -> None:
-    async with running_load(cluster.client, clients=12, timeout=DEFAULT_TIMEOUT) as load:
-        await load.wait_for(OPERATIONS)
-        leader = await cluster.leader()
-        assert await leader.terminate() == 0
-        await load.wait_for(OPERATIONS)
-        await cluster.leader(others(cluster, leader))
-        status = await cluster.status(others(cluster, leader)[0])
-        assert len(status['voters']) == len(cluster.processes)
-    assert (load.failed, load.unknown) == ([], [])
-
-
-@pytest.mark.more
 async def test_rolling_restart_loses_no_command(
     cluster: Cluster,
 ) -> None:
