@@ -178,7 +178,7 @@ class WireReceiver(Receiver):
         Raises `RuntimeError` if it is running already, and `OSError` if the name is in use.
         """
         if self.is_running:
-            raise RuntimeError(f'the receiver of {self._name} is running already')
+            raise RuntimeError(f'the receiver of {self._name} is already running')
         if self._name in self._network.receiving:
             raise OSError(f'the name {self._name} is in use by another node')
         self._network.receiving[self._name] = self._node

@@ -100,7 +100,7 @@ class Demo:
         finally:
             await self.cancel(self.writers)  # only has an effect after an error
         self.pace = None
-        self.print_event(f'{self.next_line} lines so far; the rest at full speed')
+        self.print_event(f'{self.next_line} lines so far; sending the rest at full speed')
         start = time.monotonic()
         first_line = self.next_line
         progress = asyncio.create_task(self.show_progress())
@@ -117,7 +117,7 @@ class Demo:
             await toy.start()
         await self.cluster.form()
         leader = await self.cluster.next_leader()
-        self.print_event(f'{len(nodes)} nodes form a cluster, led by {leader.name}')
+        self.print_event(f'{len(nodes)} nodes have formed a cluster, led by {leader.name}')
 
     async def run_scenario(self) -> None:
         """Cause failures and membership changes while lines are replicated."""
@@ -139,7 +139,7 @@ class Demo:
         leader.kill()
         await self.time_failover('leader killed', leader)
         await asyncio.sleep(0.5)
-        self.print_event(f'restarting {leader.name} with its disk')
+        self.print_event(f'restarting {leader.name} with its data intact')
         await leader.start()
         self.write_targets.append(leader)
         await asyncio.sleep(0.5)
@@ -151,7 +151,7 @@ class Demo:
         await leader.node.operations.attach_nodes([newcomer.url])
         self.write_targets.append(newcomer)
         count = len(newcomer.journal.commands)
-        self.print_event(f'{newcomer.name} has caught up and votes: {count} lines')
+        self.print_event(f'{newcomer.name} has caught up ({count} lines) and is now a voter')
         await asyncio.sleep(0.5)
 
         leader = await cluster.next_leader()
@@ -188,7 +188,8 @@ class Demo:
         elapsed = time.monotonic() - start
         self.failovers.append((cause, elapsed))
         self.print_event(
-            f'{new_leader.name} leads term {new_leader.node.status.term}, after {elapsed:.2f} s'
+            f'{new_leader.name} became the leader of term {new_leader.node.status.term} after '
+            f'{elapsed:.2f} s'
         )
 
     async def write(self, end: int) -> None:

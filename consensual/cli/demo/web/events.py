@@ -62,9 +62,9 @@ def describe_changes(before: NodeStatus, after: NodeStatus) -> Iterator[str]:
         return
     new_learners = set(names_of(after.learners)) - set(names_of(before.learners))
     if new_learners:
-        yield f'learners until they have caught up: {_comma_separated(new_learners)}'
+        yield f'catching up as learners: {_comma_separated(new_learners)}'
     if before.stable and not after.stable:
-        yield 'joint consensus: commits need a majority of the old and of the new voters'
+        yield 'joint consensus: commits need a majority of both the old and the new voters'
     if after.stable and set(after.voters) != set(before.voters):
         yield f'voters: {_comma_separated(set(names_of(after.voters)))}'
 
@@ -75,7 +75,7 @@ def _role_changes(name: str, before: NodeStatus, after: NodeStatus) -> Iterator[
         case 'leader':
             yield f'{name} is the leader of term {after.term}'
         case 'pre_candidate':
-            yield f'{name} has no leader and requests pre-votes for term {after.term + 1}'
+            yield f'{name} has no leader and is requesting pre-votes for term {after.term + 1}'
         case 'candidate':
             yield f'{name} is a candidate in term {after.term}'
         case 'detached':
@@ -85,7 +85,7 @@ def _role_changes(name: str, before: NodeStatus, after: NodeStatus) -> Iterator[
         case 'follower' if before.role == 'leader':
             yield f'{name} has seen the higher term {after.term} and steps down'
         case 'follower' if before.role == 'detached':
-            yield f'{name} receives the log of the leader'
+            yield f"{name} is receiving the leader's log"
 
 
 def _comma_separated(names: set[str]) -> str:

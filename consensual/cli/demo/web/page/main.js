@@ -17,7 +17,7 @@ async function order(wanted) {
     const { error } = await response.json();
     if (error !== null) controls.tell(null, error, true);
   } catch {
-    controls.tell(null, 'the demo does not respond', true);
+    controls.tell(null, 'the demo is not responding', true);
   }
 }
 
