@@ -68,7 +68,7 @@ def test_durations_have_units(value: Any, seconds: float) -> None:
         ('url = "http://user:secret@a:1"', "invalid node URL '…@a:1': use only http"),
         ('join = "http://a:1"', 'join: must be a list of URLs'),
         ('solo = "yes"', 'solo: must be true or false'),
-        ('verify-every = "1 hour"', "verify-every: invalid duration '1 hour': use a text like"),
+        ('verify-every = "1 hour"', "verify-every: invalid duration '1 hour': use a value such as"),
         ('verify-every = 0', 'verify-every: invalid duration 0'),
         ('heartbeat = true', 'heartbeat: must be a number'),
         ('heartbeat = ', 'invalid TOML'),
@@ -185,7 +185,7 @@ def test_error_for_invalid_token_does_not_contain_the_token(tmp_path: Path, text
     path.write_text(text, encoding='utf-8')
     with pytest.raises(ConfigError) as caught:
         read_token(path, 'VARIABLE')
-    if text.strip():  # every message contains the empty text
+    if text.strip():  # every message contains the empty string
         assert text not in str(caught.value)
 
 
@@ -234,7 +234,7 @@ def test_empty_data_dir_is_the_present_one_with_a_warning_unless_data_is_there(
     file = tmp_path / 'node.toml'
     file.write_text('url = "http://127.0.0.1:1"\ndata-dir = ""')
     assert config_of({}, file).data_dir == tmp_path
-    assert 'empty text' in capsys.readouterr().err
+    assert 'empty string' in capsys.readouterr().err
     (tmp_path / 'node.db').touch()
     assert config_of({}, file).data_dir == tmp_path
     assert not capsys.readouterr().err
@@ -245,7 +245,7 @@ def test_comma_stays_in_a_feature_flag_and_gets_a_warning(name: str, capsys: Any
     config = config_of({'url': URL_A, 'data_dir': Path(), name: ['fee,cents', 'tax']}, None)
     assert getattr(config, name) == ('fee,cents', 'tax')
     (warning,) = capsys.readouterr().err.splitlines()
-    assert "'fee,cents' is one" in warning
+    assert "'fee,cents' is treated as a single" in warning
 
 
 @pytest.mark.parametrize(('token', 'warns'), [('"abc"', True), ("'abc'", True), ('"abc', False)])

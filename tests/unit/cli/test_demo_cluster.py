@@ -87,20 +87,20 @@ async def test_detached_node_is_reset_and_can_be_attached_again() -> None:
     """Without the reset, it could not be attached, because it would not be empty."""
     async with started_demo() as controls:
         await order(controls, 'detach', node='S3')
-        await until(lambda: 'detaching S3: it is not a member any more' in events_of(controls))
+        await until(lambda: 'detaching S3: it is no longer a member' in events_of(controls))
         await until(lambda: picture(controls)['nodes'][2]['role'] == 'detached')
         assert picture(controls)['nodes'][2]['membership'] == ''
         with pytest.raises(OrderRejected, match='S3 is not a member'):
             await order(controls, 'detach', node='S3')
         await order(controls, 'attach', node='S3')
-        await until(lambda: 'attaching S3: it is a voter' in events_of(controls))
+        await until(lambda: 'attaching S3: it is now a voter' in events_of(controls))
         assert picture(controls)['nodes'][2]['membership'] == 'voter'
 
 
 async def test_number_of_nodes_and_of_calls_is_limited() -> None:
     async with started_demo(NODE_LIMIT - 1) as controls:
         await order(controls, 'attach')
-        await until(lambda: f'attaching S{NODE_LIMIT}: it is a voter' in events_of(controls))
+        await until(lambda: f'attaching S{NODE_LIMIT}: it is now a voter' in events_of(controls))
         with pytest.raises(OrderRejected, match=f'there are {NODE_LIMIT} nodes already, which is'):
             await order(controls, 'attach')
         await order(controls, 'cut', node='S1')

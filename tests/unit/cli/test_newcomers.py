@@ -63,7 +63,7 @@ def test_every_command_has_help(command: str, capsys: Output) -> None:
         ('status --nodes', 2, 'unrecognized arguments: --nodes'),
         ('status', 2, 'no node given: pass --node URL, or set CONSENSUAL_NODES'),
         ('status --node 127.0.0.1:PORT', 2, 'use http://HOST:PORT'),
-        (f'status {NODE}', 3, 'Connection refused; is a node running there? Pass another one with'),
+        (f'status {NODE}', 3, 'Connection refused; is a node running there? Use --node to try'),
         (f'status {NODE} --token-file none', 2, 'cannot read the token file none: No such file'),
         (f'kv get key {NODE}', 3, 'Connection refused; is a node running there?'),
         (f'kv put key word {NODE}', 2, 'for a plain string, add --text'),
@@ -74,7 +74,11 @@ def test_every_command_has_help(command: str, capsys: Output) -> None:
         (f'{SERVE} file', 2, f'the directory file for data-dir: {EXISTS}'),
         (f'{SERVE} file/a', 2, f'file{os.sep}a for data-dir: {NOT_A_DIRECTORY}'),
         # Without the check, the missing backup would end the command before it listens.
-        (f'{SERVE} data --bind 0.0.0.0:0 --restore none', 2, 'Set insecure only if the network is'),
+        (
+            f'{SERVE} data --bind 0.0.0.0:0 --restore none',
+            2,
+            'Set `insecure` only if the network is',
+        ),
         ('demo --input none', 2, 'no such file; choose another one with --input'),
         ('demo --web --port 65536', 2, "'65536' is not a port: use 0 to 65535"),
         ('demo --web --port x', 2, "'x' is not a port"),
@@ -115,7 +119,7 @@ def test_mistake_is_reported_in_one_line(
         (f'{SERVE} data --config none.toml', 'none.toml'),
         (f'{SERVE} data --state-machine x', 'MODULE:FACTORY'),
         (f'{SERVE} data --state-machine json:loads', 'must be callable without arguments'),
-        (f'{SERVE} data --state-machine os:getcwd', 'it needs `processors`'),
+        (f'{SERVE} data --state-machine os:getcwd', 'must have a `processors` attribute'),
         (f'{SERVE} data --token-file none', 'none: No such'),
         # Without the check, the state machine would end the command before it listens.
         ('serve --url http://0.0.0.0:1 --join http://a:1 --data-dir d --state-machine x', '--bind'),
@@ -134,7 +138,7 @@ def test_error_names_the_address_in_use(capsys: Output) -> None:
     with socket.create_server(('127.0.0.1', 0)) as server:
         port = server.getsockname()[1]
         status, error = run_line(f'serve --url http://127.0.0.1:{port} --data-dir data', capsys)
-        assert f'127.0.0.1:{port}: Address already in use; stop the process that uses' in error
+        assert f'127.0.0.1:{port}: Address already in use; stop the process that is using' in error
         assert status == 2
         status, error = run_line(f'demo --web --port {port}', capsys)
         assert error.startswith(f'demo: --web: cannot listen on port {port}: ')

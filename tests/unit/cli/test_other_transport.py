@@ -38,7 +38,7 @@ async def test_status_says_who_does_not_reach_a_member_and_why(capsys: Output) -
         assert await consensual('status', '--check', '--node', cluster.port) == 1
     shown = capsys.readouterr().out
     assert 'b has asked c: no reply (the node at bus://c is stopped)' in shown
-    assert 'does not respond to b.' in shown
+    assert 'is not responding to b.' in shown
 
 
 async def test_progress_of_a_new_member_is_relayed() -> None:

@@ -120,7 +120,7 @@ async def test_full_store_is_an_error_a_problem_and_an_alarm() -> None:
             await node.execute('put', {'key': 'b', 'value': 'x' * 2000})
         assert await signs() == ([], [])
         (differing,) = (it for it in check_quota(node, 5000) if isinstance(it, Problem))
-        assert 'configured for 5,000 bytes' in differing.text
+        assert 'configured with a quota of 5,000 bytes' in differing.text
         await api.close()
 
 

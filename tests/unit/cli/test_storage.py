@@ -90,7 +90,7 @@ async def test_storage_that_was_never_written_can_be_inspected_and_verified(
     assert await load(path) is None
     assert run('inspect', path) == 0
     output = capsys.readouterr().out
-    assert 'node              nothing was written yet\n' in output
+    assert 'node              nothing has been written yet\n' in output
     assert 'log               no entries, the next index is 1\n' in output
     assert 'snapshot          -\n' in output
     assert run('verify', path) == 0

@@ -169,7 +169,7 @@ async def test_link_to_the_file_of_a_running_node_is_refused(
         ([LEADER | {'stable': False}, {}], 'a membership change is in progress'),
         (
             [LEADER | {'cluster_id': 'other'}, {}],
-            'from the cluster cluster, but the members are in the cluster other',
+            'from the cluster cluster, but the members belong to the cluster other',
         ),
     ],
 )

@@ -106,7 +106,7 @@ async def test_new_application_waits_for_a_member_then_is_held_and_then_activate
         late = deployment.names[1]
         await deployment.start(0, kind, changes=changes)
         assert await deployment.run('status') == 0
-        assert f'{STILL_ACTIVE} (the new one waits for {late})\n' in capsys.readouterr().out
+        assert f'{STILL_ACTIVE} (the new one is waiting for {late})\n' in capsys.readouterr().out
         assert await deployment.run('upgrade') == 0
         out, err = capsys.readouterr()
         assert out == f'in use: consensual {RELEASE}\n'
@@ -115,7 +115,10 @@ async def test_new_application_waits_for_a_member_then_is_held_and_then_activate
 
         await deployment.start(1, kind, changes=changes)
         assert await deployment.run('status') == 0
-        assert f'{STILL_ACTIVE} (the new one is held)\n' in capsys.readouterr().out
+        assert (
+            f'{STILL_ACTIVE} (the new one is waiting for manual activation)\n'
+            in capsys.readouterr().out
+        )
         assert await deployment.run('status', '--json') == 0
         assert json.loads(capsys.readouterr().out)['has_inactive_application'] is True
 
@@ -124,7 +127,9 @@ async def test_new_application_waits_for_a_member_then_is_held_and_then_activate
         assert await deployment.run('status') == 0
         assert 'still active' not in capsys.readouterr().out
         assert await deployment.run('upgrade') == 0
-        assert 'nothing was activated: all that the members have' in capsys.readouterr().err
+        assert (
+            'nothing was activated: everything that the members support' in capsys.readouterr().err
+        )
 
 
 async def test_upgrade_that_activates_a_part_names_the_member_that_lacks_the_rest(
@@ -135,7 +140,7 @@ async def test_upgrade_that_activates_a_part_names_the_member_that_lacks_the_res
         await deployment.start(1, changes=['fee', 'tax'])
         assert await deployment.run('upgrade') == 0
     assert capsys.readouterr().err.splitlines() == [
-        'consensual: only what all members have is active',
+        'consensual: only the features that all members support are active',
         f"consensual: {deployment.names[0]} lacks the change 'tax'",
         ADVICE,
     ]
@@ -198,7 +203,7 @@ async def test_new_application_waits_for_a_voter_that_is_down(
         await deployment.start(0, changes=['fee'])
         await until(lambda: deployment.clusters[0].node.status.voters)
         await consensual('status', '--node', deployment.urls[0], '--timeout', 60)
-    assert f'(the new one waits for {deployment.names[1]})\n' in capsys.readouterr().out
+    assert f'(the new one is waiting for {deployment.names[1]})\n' in capsys.readouterr().out
 
 
 async def test_member_without_a_port_is_compared_over_the_clusters_transport(
@@ -226,5 +231,5 @@ async def test_member_without_a_port_is_compared_over_the_clusters_transport(
     out, err = capsys.readouterr()
     members = json.loads(out.splitlines()[-1])['members']
     assert ['program' in member for member in members] == [False, False]  # it is long, and internal
-    assert f'{STILL_ACTIVE} (the new one waits for old)\n' in out
+    assert f'{STILL_ACTIVE} (the new one is waiting for old)\n' in out
     assert "old lacks the change 'fee'\n" in err
