@@ -53,5 +53,5 @@ async def get(key: str) -> str | None:
 @app.exception_handler(ClusterError)
 @app.exception_handler(OutcomeUnknown)
 async def refuse(_: Request, error: Exception) -> JSONResponse:
-    """Return 503 if nothing was done. Return 504 if it may be done: read before you repeat it."""
+    """Return 503 if nothing was done, or 504 if unknown: then retry only idempotent requests."""
     return JSONResponse({'error': str(error)}, 504 if isinstance(error, OutcomeUnknown) else 503)

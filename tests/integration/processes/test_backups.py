@@ -93,7 +93,7 @@ async def test_backup_is_restored_on_other_addresses(tmp_path: Path) -> None:
             if is_lost:
                 first.delete_data()
             await first.start('--restore', path)
-            assert is_lost or await has_logged(first, 'has data, so it does not restore')
+            assert is_lost or await has_logged(first, 'already has data, so it will not restore')
             await wait_until_voter(first.url)
             assert (await status_of(first.url))['cluster_id'] == cluster_id
             assert await value_of(first.url, 'k') == 2

@@ -198,7 +198,7 @@ async def test_upgrade_names_only_the_member_with_an_earlier_release(tmp_path: P
         await upgrade.start()
         assert await upgrade.ended() == 0
     output = '\n'.join(upgrade.log)
-    assert f'{old_url.authority} still runs an earlier release of consensual: 0.' in output
+    assert f'{old_url.authority} is still running an earlier release of consensual: 0.' in output
     assert new_url.authority not in output
 
 

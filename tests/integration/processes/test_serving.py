@@ -252,7 +252,7 @@ async def test_first_node_rejoins_its_cluster_after_losing_its_data(tmp_path: Pa
     flags = '--solo', '--join', second.url, third.url
     async with killed_at_the_end(first, second, third):
         await first.start(*flags)
-        await wait_until(lambda: has_logged(first, 'waits to create a cluster'))
+        await wait_until(lambda: has_logged(first, 'is waiting to create a cluster'))
         await second.start('--join', first.url, third.url)
         await third.start('--join', first.url, second.url)
         for process in (first, second, third):
