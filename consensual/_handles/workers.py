@@ -12,17 +12,19 @@ from consensual.raft.interfaces import Lease
 
 
 def end_lease_after(part: object, lease: Lease, report: Coroutine[Any, Any, None]) -> Task[None]:
-    """Start a last report under a lease, and release the lease only after it. Return its task.
+    """Start a final report, keep the lease until the report is done, and return its task.
 
-    In an outage, a lease's block is cancelled although the cluster may still have the lease. Call
-    this once, inside that block. The block ends as usual, and the report goes on.
+    During an outage, a lease's block is cancelled even though the lease may still be valid in the
+    cluster. Call this function once, inside that block. The block ends as usual, while the report
+    continues in the background.
 
-    part: `self` in a method with `at_caller`.
-    report: only sends commands, so it ends with its `Cluster` or `Client` at the latest.
+    part: the `self` of an `at_caller` method.
+    report: the work to finish. It must do nothing but send commands, so that it ends at the latest
+        when its `Cluster` or `Client` is closed.
     """
     if not isinstance(part, RemoteObject):
         report.close()
-        raise TypeError('end_lease_after needs `self` of a method with @at_caller')
+        raise TypeError('end_lease_after must be passed the `self` of an @at_caller method')
     caller = caller_of(part)
     if not isinstance(caller, MethodCaller):  # a check of determinism, which has no outages
         return create_task(report)
@@ -35,21 +37,22 @@ def track_calls(
     also: Iterable[str] = (),
     attempt: ContextVar[Future[None]] | None = None,
 ) -> Callable[[], set[object]]:
-    """Track the calls of a command with `when` by this task, and by those that it starts from now.
+    """Track the calls that this task, and any task it starts later, make to a conditional command.
 
-    Returns a function that returns one object for each call that has not ended. A task tracks one
-    command at a time. So a worker can tell that its jobs wait for something that only it can do.
+    Returns a function that lists the calls in progress, with one object for each. A worker can use
+    it to detect that its jobs are waiting for something that only the worker can do. A task can
+    track only one command at a time.
 
-    also: the names of further commands that count as that one, such as 'put_many' for `put`.
+    also: the names of other commands to track along with it, such as 'put_many' for `put`.
     attempt: a context variable that tells the jobs of a worker apart. Before each run of a job, set
         it to a new future in that job's context. Complete or cancel the future when the run has
         ended, or should end. Default: no call waits longer than usual.
 
     `attempt` matters when the quota is used up. Suppose that a job puts three items into another
     queue, and the quota refuses the second. If the job failed now, its next run would put the first
-    item again. So after its first success in another part, a job's further calls of these commands
-    to that part wait up to five minutes for the quota. The wait ends early when the future is done.
-    A call with a timeout of its own keeps that timeout.
+    item again. So once a job has made one successful call to another part, its later calls of these
+    commands on that part wait up to five minutes for the quota. The wait ends early when the future
+    is done. A call with its own timeout keeps that timeout.
     """
     target = target_of(command, 'track_calls(self.put)')
     if not isinstance(target.caller, MethodCaller):

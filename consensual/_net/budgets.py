@@ -143,9 +143,9 @@ class Budgets:
         """Count a request for which a budget has no room, and return its error."""
         self._refusals.add('requests')
         return Overloaded(
-            f'nothing was done, because other requests use the {describe_size(budget.limit)} of '
-            'memory that this node has for them: retry later, and send fewer large requests at a '
-            'time'
+            f'nothing was done, because other requests are using the {describe_size(budget.limit)} '
+            'of memory that this node reserves for requests: retry later, and send fewer large '
+            'requests at a time'
         )
 
 

@@ -55,7 +55,7 @@ def list_tokens(tokens: Tokens, kind: str) -> list[str]:
     listed: list[Any] = [*tokens] if isinstance(tokens, list | tuple) else [tokens]
     if not 1 <= len(listed) <= 2:
         raise InvalidParameters(
-            f'invalid {kind} tokens: pass one, or two while you replace it, not {len(listed)}'
+            f'invalid {kind} tokens: got {len(listed)}, but expected one, or two during a rotation'
         )
     for token in listed:
         check_token(token, kind)

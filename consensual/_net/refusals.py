@@ -13,17 +13,17 @@ PROBLEM_TIME = 30.0
 
 _TEXTS: Mapping[Limit, tuple[str, str]] = {
     'requests': (
-        'requests, because others use the memory for them',
+        'requests because other requests are using all the memory reserved for them',
         'Send fewer large requests at a time, or give the node more memory.',
     ),
     'responses': (
-        'large reads, or drops clients, because many responses are unread',
-        'Read in pages, and look for clients that hang.',
+        'large reads, or disconnects clients, because too many responses are unread',
+        'Read large results in pages, and check for clients that are hanging.',
     ),
-    'calls': ('calls, because too many are open', 'Make fewer calls at a time.'),
+    'calls': ('calls because too many are open', 'Make fewer calls at a time.'),
     'connections': (
-        'clients, because too many are connected',
-        'Share connections, or raise its limit of open files (ulimit -n).',
+        'clients because too many are connected',
+        "Share connections, or raise the node's limit on open files (ulimit -n).",
     ),
 }
 """What the node refuses at each limit, and the advice."""

@@ -102,7 +102,7 @@ class RouteLimits:
             if self._total + self._counted(size) > self._limit:
                 self.refusals.add('responses')
                 raise Overloaded(
-                    'too many responses of this node wait until their clients read them: retry '
+                    'too many responses from this node are waiting for clients to read them: retry '
                     'later, request less data, or use another node'
                 )
 
@@ -228,6 +228,6 @@ def reserve_backup(node: 'raft.Node') -> Callable[[], None]:
     `Overloaded` during another one.
     """
     if node in _busy_nodes:
-        raise Overloaded('this node is sending another backup: retry later, or use another one')
+        raise Overloaded('this node is already sending a backup: retry later, or use another node')
     _busy_nodes.add(node)
     return lambda: _busy_nodes.discard(node)

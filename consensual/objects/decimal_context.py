@@ -87,8 +87,9 @@ def warn_if_different(context: decimal.Context) -> None:
     """Log a warning if the current context is not the cluster's."""
     if _settings_of(decimal.getcontext()) != _settings_of(context):
         logger.warning(
-            'commands and queries use the decimal context of the cluster (%d digits, %s), and not '
-            'the one of this process. For another one, use decimal.localcontext() inside of them',
+            'commands and queries use the decimal context of the cluster (%d digits, %s), not the '
+            'context of this process. To use a different one, call decimal.localcontext() inside '
+            'them',
             context.prec,
             context.rounding,
         )

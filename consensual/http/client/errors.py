@@ -29,9 +29,9 @@ class ClientClosed(CallerError, RuntimeError):
 
 
 class ResultTooLarge(ConsensualError):
-    """The call has succeeded, but its result exceeds the 16 MiB that a node sends to a client.
+    """The call succeeded, but its result exceeds the 16 MiB limit for responses to clients.
 
-    A command was applied. Request less data.
+    If the call was a command, it has been applied. Request less data.
     """
 
     __module__ = 'consensual.http.client'

@@ -49,7 +49,7 @@ class ClientWatches:
                 if kind != 'watch' and self._dispatcher.tracker.has_lacked_leader(timeout):
                     raise NoLeader(
                         f'the client has found no leader for {timeout:g} s: check that a majority '
-                        'of the voters runs'
+                        'of the voters is running'
                     )
         finally:
             self._places.free(kind, len(text))
@@ -71,6 +71,6 @@ def _too_many(kind: WaitKind) -> TooManyWaiting:
             'tasks, or use more clients'
         )
     return TooManyWaiting(
-        f'this client waits for {WATCH_LIMIT} different conditions, which is the limit: wait for '
-        'fewer at a time, or use more clients'
+        f'this client is waiting for {WATCH_LIMIT} different conditions, which is the limit: wait '
+        'for fewer at a time, or use more clients'
     )

@@ -99,8 +99,8 @@ class HandshakeClient:
             raise _unexpected(response)
         if _normalise_text(url) != _normalise(listener):
             raise HandshakeFailed(
-                f'the node at this address has another URL, {url!r:.200}: attach it by that URL, '
-                'or start it with this one'
+                f'the node at this address has a different URL, {url!r:.200}: attach it using that '
+                'URL, or restart it with the URL that you used'
             )
         challenge = response.headers.get(NONCE_HEADER)
         if challenge is None:
@@ -113,7 +113,7 @@ class HandshakeClient:
         if not equals_secret(proof, _mac(self._token, VERSION, 'accept', *fields)):
             raise HandshakeFailed(
                 'the other node does not prove that it knows the peer token: check that its URL '
-                'is the URL of a node of this cluster'
+                'belongs to a node in this cluster'
             )
         return response
 
@@ -197,7 +197,7 @@ class HandshakeServer:
         return access_denied(web.HTTPForbidden, reason, headers=headers)
 
     def _warn(self, peer: URL, reason: str) -> None:
-        self._warnings.log(f'{self._url} refuses the connection of {peer!s:.200}: {reason}')
+        self._warnings.log(f'{self._url} refused a connection from {peer!s:.200}: {reason}')
 
 
 class _Challenges:

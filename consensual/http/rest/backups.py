@@ -85,7 +85,7 @@ def reject_other_sites(request: web.Request) -> None:
         return
     raise access_denied(
         web.HTTPForbidden,
-        'a web page of another site may have made this request: to get a backup, run '
+        'this request may have come from a web page on another site: to get a backup, run '
         '"consensual backup FILE --node URL"',
     )
 

@@ -21,7 +21,7 @@ HEADROOM, LEAST_HEADROOM = 4, 1 << 20
 
 
 class QuotaExceeded(ConsensualError):
-    """A write needs more space than the quota leaves. It changed nothing.
+    """A write was rejected because it would exceed the quota. Nothing was changed.
 
     It is the outcome of a command, so callers get it as the cause of `ProcessorFailed`.
     """

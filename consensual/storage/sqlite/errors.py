@@ -35,11 +35,11 @@ def remedy(path: Path) -> str:
     The advice never deletes a file: it may hold the only copy of an acknowledged write.
     """
     return (
-        'do not delete any file of a node. If this is only a copy, such as a backup, make a new '
+        "do not delete any of a node's files. If this is only a copy, such as a backup, make a new "
         'one. Otherwise, if a majority of the members is running, run `consensual storage discard '
         f'{shlex.quote(str(path))} --node URL` with the URL of one of them: it moves the files '
-        'aside only if a majority has all data without this node. If not, see '
-        '"Disaster recovery" in the manual'
+        'aside only if a majority has all the data without this node. If no majority is running, '
+        'or the command refuses, see "Disaster recovery" in the manual'
     )
 
 
@@ -69,7 +69,7 @@ def locked(path: Path) -> StorageLocked:
     """Return the error for a file that another node or process has open."""
     return StorageLocked(
         f'{path} is in use by a node, or by a process that reads it: give each node its own '
-        'storage, and close other processes first'
+        'storage, and stop any other process that is using the file'
     )
 
 
@@ -90,8 +90,8 @@ def to_storage_error(error: Exception, path: Path, doing: str) -> StorageError:
         return error
     if _is_refused_write(error) and _is_read_only(path.parent):
         return StorageFailed(
-            f'{doing} {path} failed, because its file system is read-only: mount the volume for '
-            'writing. If the kernel has remounted it after an error, check the disk first'
+            f'{doing} {path} failed, because its file system is read-only: mount the volume '
+            'read-write. If the kernel has remounted it after an error, check the disk first'
         )
     if not isinstance(error, sqlite3.Error):
         return _other_error(error, path, doing)

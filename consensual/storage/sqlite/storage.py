@@ -107,12 +107,12 @@ Jobs = SimpleQueue[Job | None]
 
 
 class SQLiteStorage:
-    """Keeps a node's data in a file, which survives the end of the process and power cuts.
+    """Keeps a node's data in a file, so that it survives restarts and power cuts.
 
-    path: the path of the file. The first `load` creates the file; its directory must exist.
-        While a node uses the file, and after the node was killed, there is also a write-ahead
-        log, `<path>-wal`. The two belong together: copy, move and keep both. If the path is a
-        symbolic link, the log is beside its target, as `<target>-wal` (except on Windows).
+    path: the path of the file. The first `load` creates the file; its directory must exist. While a
+        node uses the file, and after the node was killed, there is also a write-ahead log,
+        `<path>-wal`. The two belong together: copy, move and keep both. If the path is a symbolic
+        link, the log is next to its target, as `<target>-wal` (except on Windows).
     inline_writes: perform small writes on the event loop's thread while the disk is fast. This
         saves a thread switch, but the benchmarks show no gain, so measure first. A stalled disk
         blocks the whole event loop until the write ends, so a leader loses its leadership. After
@@ -120,12 +120,12 @@ class SQLiteStorage:
         Has no effect while the event loop has several open storages.
 
     If the files are removed while they are open, their data is written to the path again, and all
-    further writes fail.
+    later writes fail.
 
-    Each write is one transaction and one sync. A thread carries them out; it ends with `close`.
-    The interpreter does not wait for this thread when it exits: writes that are complete by then
-    are durable, the others were never acknowledged. Call all methods on the thread of a running
-    event loop.
+    Each write is one transaction and one sync. Writes run in a background thread, which `close`
+    stops. The interpreter does not wait for this thread when it exits: writes that are complete by
+    then are durable, and the others were never acknowledged. Call all methods on the thread of a
+    running event loop.
 
     Raises `InvalidParameters` for a path that is not a file path, such as ':memory:'.
     """
@@ -151,17 +151,17 @@ class SQLiteStorage:
 
         Raises `StorageLocked` if the file is open elsewhere, in this process or another one;
         `StorageCorrupted` if a record fails its checksum or is missing, or if the write-ahead log
-        is missing; `StorageFailed` if the file is not a storage, has a newer format, or cannot be
-        opened; `StorageFull` if there is not enough space to recover after a kill.
+        is missing; `StorageFailed` if the file is not a node's storage, has a newer format, or
+        cannot be opened; `StorageFull` if there is not enough space to recover after a kill.
         """
         return await self.__load(streamed=False)
 
     async def load_streamed(self) -> Stored | None:
-        """Like `load`, but leave a large snapshot in the file; see `SnapshotStreaming`."""
+        """Like `load`, but leave a large snapshot in the file instead of reading it into memory."""
         return await self.__load(streamed=True)
 
     def spool_directory(self) -> Path:
-        """Return the directory of the file; see `SnapshotStreaming`."""
+        """Return the file's directory, where the node keeps temporary files for large snapshots."""
         return target_of(self.path).parent
 
     async def __load(self, *, streamed: bool) -> Stored | None:
@@ -188,8 +188,8 @@ class SQLiteStorage:
         the write. The awaitable raises `StorageFull` or `StorageFailed`. After that, every later
         write fails, too, until the storage is closed and loaded again.
 
-        While the disk is fast, this call may wait up to `WAIT_LIMIT` for one small entry. With
-        `inline_writes`, it waits without a limit.
+        While the disk is fast, this call may wait up to 1 ms for one small entry to be written.
+        With `inline_writes`, it waits without a limit.
 
         Raises `StorageFailed` if the storage is not loaded.
         """
@@ -209,8 +209,8 @@ class SQLiteStorage:
 
         Other writes are carried out between the chunks. The later write of the snapshot does not
         store the data again, if its `snapshot.data` is this same object. Until that write, `load`
-        does not return the data. A call with other data replaces the staged data. The call must end
-        before `close`.
+        does not return the data. Calling this again with different data replaces the staged data.
+        The call must finish before you call `close`.
 
         Raises `StorageFull` or `StorageFailed`, as `write` does.
         """
@@ -234,7 +234,7 @@ class SQLiteStorage:
             return None
 
     def find_failure(self) -> StorageError | None:
-        """Return why the next write will fail, such as removed files; None if nothing is known."""
+        """Return why the next write will fail, such as removed files, or None if unknown."""
         return None if self._writer is None else self._writer.database.failure
 
     def close(self) -> Awaitable[None] | None:

@@ -89,7 +89,7 @@ def test_loss_ends_the_wait_and_is_logged_while_the_body_runs(cluster, kind, cap
         start_thread(lambda: pause(cluster))
         with pytest.raises(loss, match='not renewed'):
             check_held(inf)
-        asyncio.run(until(lambda: 'A thread runs on' in caplog.text))
+        asyncio.run(until(lambda: 'The thread will keep running' in caplog.text))
     with pytest.raises(RuntimeError, match='nothing to check'):
         check_held()
 
@@ -98,7 +98,7 @@ def test_loss_after_the_body_is_raised_without_a_warning(cluster, caplog):
     with pytest.raises(LeaseLost), cluster.object().lose_at_the_end():
         pass
     cluster.object().find_loop()  # the event loop has ended the turn in which it would log
-    assert 'A thread runs on' not in caplog.text
+    assert 'The thread will keep running' not in caplog.text
 
 
 def test_late_renewal_does_not_revive_a_lost_lock_of_protocol_2(monkeypatch):

@@ -74,5 +74,7 @@ def test_forked_process_is_not_at_home() -> None:
     assert (done.returncode, done.stderr, result) == (0, '', '3')
     assert len(refusals) == 3
     for text in refusals:
-        assert text.startswith('WrongLoop a runs in another process')
+        assert text.startswith(
+            'WrongLoop a is running in the process from which this one was forked'
+        )
         assert 'use a BlockingClient' in text

@@ -106,7 +106,7 @@ async def test_client_that_does_not_read_is_disconnected(monkeypatch: pytest.Mon
         cluster.ledgers['a'].entries.append('x' * 30_000_000)  # more than the system buffers
         async with client.get('/backup') as unread:
             refused = await ask(client, 'GET', '/backup')
-            assert (refused.status, 'another backup' in str(refused.error)) == (503, True)
+            assert (refused.status, 'already sending a backup' in str(refused.error)) == (503, True)
             await until(is_sent, pause=0.1)
             with pytest.raises(ClientError):
                 await unread.read()

@@ -299,4 +299,4 @@ async def test_node_with_another_version_is_refused_with_a_text_that_names_both(
             await reply_of(node.url, token=token)
     assert node.arrived == []
     for text in (str(caught.value), caplog.text):
-        assert f'this node uses {PROTOCOL}, and the other process consensual/99' in text
+        assert f'this node uses {PROTOCOL}, and the other process uses consensual/99' in text

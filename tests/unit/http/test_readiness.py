@@ -27,7 +27,7 @@ async def test_no_node_is_ready_while_its_cluster_forms() -> None:
                 await cluster[name].execute('add', 'x')
             reason = why_not_ready(cluster[name])
             assert reason is not None
-            assert reason.startswith('the cluster does not accept commands yet: ')
+            assert reason.startswith('the cluster is not accepting commands yet: ')
         await cluster.make('c').start()
         assert await cluster['a'].execute('add', 'x', timeout=60) == 1
         for name in 'ab':

@@ -268,7 +268,7 @@ def test_forked_process_is_advised_to_use_a_client() -> None:
     assert (len(refusals), result) == (3, '3')
     for text in refusals:
         assert text.startswith('NodeStopped the cluster was opened by another process')
-        assert text.endswith('Here, use a BlockingClient of consensual.http')
+        assert text.endswith('Use consensual.http.BlockingClient here')
 
 
 def test_several_nodes_in_memory_are_refused() -> None:

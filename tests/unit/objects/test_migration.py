@@ -219,7 +219,7 @@ async def test_only_the_named_flags_stay_and_so_does_the_decimal_context(tmp_pat
         async with start(Probe(), changes=['old', 'kept']) as cluster:
             await back_up(cluster, tmp_path)
     migrate(tmp_path, Probe(), changes=['kept'], retired=['done'])
-    assert "lacks the flags 'old'." in caplog.text
+    assert "does not include the feature flags 'old'." in caplog.text
     async with restored(tmp_path, Probe(), changes=['kept'], retired=['done']) as cluster:
         assert await cluster.state.look() == (['done', 'kept'], Decimal('0.333'))
 

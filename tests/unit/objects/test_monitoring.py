@@ -81,7 +81,7 @@ async def test_problem_of_a_part_is_one_of_its_node() -> None:
         (lambda: [Metric('a', 1, labels={'part': 'b'})], 'choose another name'),
         (lambda: [Metric('a', 1), Metric('a', 2)], 'twice'),
         (lambda: [Metric('a', None)], 'TypeError'),  # type: ignore[arg-type]
-        (lambda: {'a': 1}, 'not a Metric'),
+        (lambda: {'a': 1}, 'instead of a Metric'),
         (lambda: (Metric(f'a{number}', 1) for number in count()), 'more than 1000'),
     ],
 )

@@ -22,4 +22,4 @@ async def test_backup_is_logged_as_ignored_only_if_the_node_has_data(
     for total, messages in (8, 0), (9, 1):
         async with Cluster(url, peers=[url], state=Counter(), data=data, restore=backup) as cluster:
             assert await cluster.state.add(1) == total
-        assert caplog.text.count('does not restore') == messages
+        assert caplog.text.count('is not restoring') == messages
