@@ -1,0 +1,1 @@
+"""A job for each minute, in real processes that are killed."""

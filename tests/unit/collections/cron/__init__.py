@@ -1,0 +1,1 @@
+"""Tests of `Cron`. The docstring of `Cron.run` has its rules."""
