@@ -10,7 +10,7 @@ from hashlib import sha256
 from typing import Any
 
 from consensual import ClusterError, LeaseLost, LockLost, command, query, with_timeout
-from consensual.collections import Barrier, Group, Queue, Semaphore
+from consensual.collections import Barrier, Cron, Group, Queue, Retry, Schedule, Semaphore
 
 TTL = 10.0
 """The default `ttl`, which all calls use."""
@@ -167,6 +167,42 @@ async def put_and_wait(at, _=None):
     await at.part.wait(await at.part.put(1, keep=3600))
 
 
+def run_schedule(at, body=nothing):
+    retry = Retry(delay=0.1)  # a schedule has one run at a time, so the survivor needs that one
+    return until_run(lambda job: at.part.run(Schedule('job', '@yearly', job, retry=retry)), body)
+
+
+async def add_and_trigger(at):
+    """Leave a schedule without an owner, and with a waiting run."""
+    with suppress(TimeoutError):
+        await soon(run_schedule(at), 0.5)
+    await at.part.trigger('job')
+
+
+async def keep_triggering(at):
+    while True:
+        with suppress(LookupError):
+            await at.part.trigger('job')
+        await asyncio.sleep(0.5)
+
+
+async def own_and_run(at):
+    async def until_owned():
+        while await find_owner(at) is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+    await at.part.trigger('job')
+    await soon(run_schedule(at, until_owned))
+
+
+async def find_owner(at):
+    return (await at.part.schedules())['job'].host
+
+
+async def find_owner_or_worker(at):
+    return await find_owner(at) or (await at.part.runs.sizes()).taken
+
+
 async def until_true(results):
     async for result in results:
         if result:
@@ -269,6 +305,15 @@ CALLS = [
         lambda at: with_timeout(at.part.put, 0)(1),
         part=lambda: Queue[int](max_size=1),
         after=drain,
+    ),
+    Row(
+        'Cron.run',
+        run_schedule,
+        own_and_run,
+        part=Cron,
+        before=add_and_trigger,
+        after=keep_triggering,
+        left=find_owner_or_worker,
     ),
     Row(
         'conditional command',
