@@ -40,8 +40,8 @@ VARIABLES: dict[str, tuple[type, ...]] = {
 DOTTED = re.compile(r'(?<![\w./@-])[A-Za-z]\w*(?:\.[A-Za-z_]\w*)+(?![\w/-])')
 METHODS_OF = re.compile(r'((?:`\w+`,? (?:and )?)+)(?:is a method|are methods) of \[?`([\w.]+)`')
 FILE_TYPES = 'db', 'example', 'json', 'key', 'md', 'pem', 'py', 'service', 'toml', 'yml'
-OTHER_NAMES = 'client.token', 'consensual.http.server', 'node.first_index'
-"""A file, a logger, and a column in SQL."""
+OTHER_NAMES = 'client.token', 'consensual.http.server', 'node.first_index', 'Schedule.downtime'
+"""A file, a logger, a column in SQL, and a field of the internal class that is also `Schedule`."""
 
 BARE = re.compile(r'`@?([a-z]+(?:_[a-z]+)+(?=[`(])|[a-z]+(?=\())')
 """A function, method or argument without its class, such as `put_many` or `solo()`."""

@@ -39,5 +39,5 @@ async def test_reference_lists_the_metrics_of_a_queue() -> None:
     async with one_node(Queue[str]()) as cluster:
         await cluster.state.cancel(await cluster.state.put('kept', keep=600))
         text = PrometheusCollector(cluster.node).text().decode()
-    pattern = re.compile(r'consensual_part_\w+')
+    pattern = re.compile(r'consensual_part_queue_\w+')
     assert {*pattern.findall(text)} == {*pattern.findall(page)}

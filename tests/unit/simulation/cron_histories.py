@@ -223,8 +223,7 @@ def main():
     for seed in range(parser.parse_args().seeds):
         history = play(seed)
         counts.update(history.counts, seeds=1, errors=len(history.errors))
-        for error in history.errors:
-            print(f'seed {seed}: {error}', flush=True)  # noqa: T201
+        print(f'seed {seed}:', '; '.join(history.errors) or 'ok', flush=True)  # noqa: T201
     print(dict(counts))  # noqa: T201
     return bool(counts['errors'])
 

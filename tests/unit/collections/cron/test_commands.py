@@ -107,6 +107,18 @@ def test_forget_cancels_the_waiting_run():
     assert (cron.entries, direct(cron.runs.status)(1).state) == ({}, 'cancelled')
 
 
+def test_forget_cancels_an_earlier_run_that_was_retried():
+    cron = Cron(runs=Queue[CronRun](max_attempts=1))
+    swap(cron, A, 0)
+    for _ in range(2):
+        direct(cron.trigger)('job')
+        direct(cron.runs.claim)(B)
+        direct(cron.runs.take_back)(B)
+    direct(cron.runs.retry_failed)(1)
+    direct(cron.forget)('job')
+    assert [direct(cron.runs.status)(job).state for job in (1, 2)] == ['cancelled', 'failed']
+
+
 @dataclass
 class Shop:
     cron: Cron = field(default_factory=Cron)
