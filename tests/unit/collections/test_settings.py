@@ -1,14 +1,17 @@
-"""A queue keeps its stored settings, and a subclass keeps the names that it had first."""
+"""A collection keeps its stored settings, and a subclass keeps the names that it had first."""
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import dataclass, field, make_dataclass
+from functools import partial
 from operator import attrgetter
 
 import pytest
 
 from consensual import query
-from consensual.collections import Counter, Queue
+from consensual.collections import Barrier, Counter, Dict, Group, List, Queue, Semaphore, Set
 from consensual.objects.machine import ObjectMachine
+from consensual.raft.errors import ProgramOutdated
 from consensual.raft.schema.compatibility import limit_to_protocol
 from tests.unit.objects.clusters import one_node
 from tests.unit.objects.shelf import in_virtual_time
@@ -46,6 +49,64 @@ async def test_changed_setting_is_named_and_does_not_change_a_replay(
                 await cluster.state.extra.add()
             assert attrgetter(path)(cluster.state).max_attempts == 2
         assert (f'{path}.max_attempts stays 2' in caplog.text) == (attempts == 9)
+
+
+def with_part(hint, make):
+    return make_dataclass(
+        'Holder', [('part', hint, field(default_factory=make))], bases=(Before,)
+    )()
+
+
+@pytest.mark.asyncio
+@pytest.mark.more
+@pytest.mark.parametrize('is_added', [False, True])
+@pytest.mark.usefixtures('killed_at_stop')
+async def test_changed_limit_of_a_semaphore_is_named_with_its_cure(is_added, tmp_path, caplog):
+    async def deploy(limit, resized=None):
+        caplog.clear()
+        async with one_node(with_part(Semaphore, lambda: Semaphore(limit)), tmp_path) as cluster:
+            async with cluster.state.part.acquire():
+                pass
+            if resized is not None:
+                await cluster.state.part.resize(resized)
+            warnings = [each for each in caplog.messages if 'part.limit stays' in each]
+            return await cluster.state.part.free(), warnings
+
+    if is_added:
+        async with one_node(Before(), tmp_path):
+            pass
+    assert await deploy(5) == (5, [])
+    free, [warning] = await deploy(2)
+    assert (free, 'call part.resize(limit=2) once' in warning) == (5, True)
+    await deploy(2, resized=2)
+    assert await deploy(2) == (2, [])
+
+
+@pytest.mark.asyncio
+@pytest.mark.more
+@pytest.mark.parametrize('is_added', [False, True])
+@pytest.mark.parametrize(
+    ('hint', 'make'),
+    [
+        (Barrier, Barrier),
+        (Counter, Counter),
+        (Dict[str, int], lambda number: Dict[str, int]({'a': number})),
+        (Group[int], lambda number: Group[int]({'a': number})),
+        (List[int], lambda number: List[int]([number])),
+        (Set[int], lambda number: Set[int]({number: None})),
+    ],
+)
+@pytest.mark.usefixtures('killed_at_stop')
+async def test_edited_argument_is_ignored_unless_an_upgrade_has_added_the_part(
+    hint, make, is_added, tmp_path
+):
+    first, edited = (with_part(hint, partial(make, number)) for number in (5, 2))
+    for state in [Before(), first] if is_added else [first]:
+        async with one_node(state, tmp_path):
+            await state.visits.add()
+    with pytest.raises(ProgramOutdated) if is_added else nullcontext():
+        async with one_node(edited, tmp_path):
+            assert vars(edited.part) == vars(make(5))
 
 
 def test_default_of_a_nested_queue_has_only_what_its_protocol_version_has():
