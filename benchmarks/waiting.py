@@ -17,7 +17,7 @@ from pathlib import Path
 from benchmarks import limits
 from benchmarks.host import file_system
 from benchmarks.tables import Figures, Ratio, describe_runs, format_values, print_ratios
-from benchmarks.waiting_systems import Clusters, ZooKeeper, run_jobs, run_together
+from benchmarks.waiting_systems import Clusters, Stores, ZooKeeper, run_jobs, run_together
 from consensual.raft.built_in import RENEW_LEASES
 
 PARTS = ('idle', 'latency', 'cost', 'locks', 'jobs')
@@ -27,7 +27,7 @@ FEW, MANY = '4 workers', '400 workers'
 WORKERS = {FEW: 4, MANY: 400}
 """The numbers of workers for the cost of a job, by column."""
 
-CALLERS = {'1 caller': 1, '4 callers': 4, '40 callers': 40}
+CALLERS = {'1 caller': 1, **{f'{number} callers': number for number in (4, 10, 40, 200)}}
 """The numbers of callers that want the same lock, by column."""
 
 RACING = (1, 4, 40)
@@ -41,6 +41,8 @@ AFTER_PUT = 'of that, after `put` has returned'
 ON_LEADER, ON_FOLLOWER = 'a change on the leader, p50 ms', 'a change on a follower, p50 ms'
 COMMANDS, ENTRIES = 'commands per job', 'entries per job'
 BY_CLUSTER, BY_CLIENT = 'turns of a lock by Cluster, /s', 'turns of a lock by Client, /s'
+IN_STORE = 'turns of a lock in the store, /s'
+STORE_CPU = "a turn in the store, the leader's CPU ms"
 IDLE = f'{IDLE_WORKERS} waiting workers'
 OTHERS = 'other commands'
 
@@ -61,6 +63,9 @@ RATIOS = (
         for kind, row in (('Cluster', BY_CLUSTER), ('Client', BY_CLIENT))
         for column in [*CALLERS][1:]
     ),
+    Ratio(
+        'CPU time of a turn in the store, 200 / 10 callers', STORE_CPU, '200 callers', '10 callers'
+    ),
     *(Ratio(f'{row} / kazoo', row, OURS, KAZOO) for row in map(jobs_row, RACING)),
 )
 
@@ -78,6 +83,9 @@ def main(arguments: Sequence[str]) -> int:
         measure = Measure(clusters, options.seconds, options.samples)
         if 'idle' in options.only:
             measure.idle(options.idle)
+        if 'locks' in options.only:
+            measure.stores = stack.enter_context(closing(Stores(directory)))
+            measure.stores.start()
         if 'jobs' in options.only and not options.alone:
             if command := ZooKeeper.install_command():
                 print(f'kazoo is not measured; to install it: {command}')
@@ -122,6 +130,7 @@ class Measure:
 
     def __init__(self, clusters: Clusters, seconds: float, samples: int) -> None:
         self.clusters, self.seconds, self.samples = clusters, seconds, samples
+        self.stores: Stores | None = None
         self.zookeeper: ZooKeeper | None = None
         self.figures: Figures = defaultdict(list)
 
@@ -184,6 +193,18 @@ class Measure:
                     workers, 'lock', callers, self.seconds, by_client=row == BY_CLIENT
                 )
                 self.figures[row, column].append(turns / elapsed)
+        if self.stores is not None:
+            self._locks_in_store(self.stores)
+
+    def _locks_in_store(self, stores: Stores) -> None:
+        for column, callers in CALLERS.items():
+            leader = stores.leader()
+            used = leader.call('cpu_time')
+            turns, elapsed = run_together(
+                self.clusters.workers, 'lock_in_store', callers, self.seconds, urls=stores.urls
+            )
+            self.figures[IN_STORE, column].append(turns / elapsed)
+            self.figures[STORE_CPU, column].append(1e3 * (leader.call('cpu_time') - used) / turns)
 
     def jobs(self) -> None:
         """Count jobs, in turns with kazoo. Each worker adds a job, takes one and finishes it.

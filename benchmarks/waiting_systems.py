@@ -79,6 +79,20 @@ class Clusters(Members):
         )
 
 
+class Stores(Members):
+    """Three processes with the key-value store. Its callers are clients in other processes."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__()
+        self.directory = directory
+        self.urls = [str(free_url()) for _ in range(SIZE)]
+
+    def start(self) -> None:
+        for url in self.urls:
+            self.workers.append(Worker('waiting_store', self.directory, url, *self.urls))
+        self.leader()
+
+
 class ZooKeeper:
     """Three servers as packaged by Debian, and for each a process with kazoo that is its client.
 

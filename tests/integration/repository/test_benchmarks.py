@@ -180,6 +180,7 @@ def test_waiting_benchmark_measures_all_ratios_but_those_with_kazoo(tmp_path: Pa
     missing = [name for name, cells in rows.items() if cells[0] == 'not measured']
     assert missing == [f'jobs/s with {n} / kazoo' for n in ('1 worker', '4 workers', '40 workers')]
     assert float(rows['jobs/s with 40 workers'][0].replace(',', '')) > 0
+    assert len(rows['turns of a lock in the store, /s']) == 5  # up to 200 callers
     # A job is added, taken and finished.
     assert min(float(cell.replace(',', '')) for cell in rows['commands per job']) >= 3
 
