@@ -1,22 +1,19 @@
 """Each process sees a flag change immediately, without polling: see examples/README.md."""
 
 import asyncio
+import math
 import os
 
-from consensual import Cluster, ClusterError
+from consensual import Cluster, with_timeout
 from consensual.collections import Dict
 
 
 async def main(url: str, peers: list[str]) -> None:
     async with Cluster(url, peers=peers, state=Dict[str, str](), data='flags') as cluster:
         # The current value comes first. A value may be skipped, but the newest one never is.
-        colours = cluster.watch(cluster.state.get, 'colour')
-        while True:
-            try:
-                async for colour in colours:
-                    print(f'the colour is {colour}', flush=True)
-            except ClusterError:  # the last colour stays during an outage
-                await asyncio.sleep(1)
+        # With `math.inf`, the watch waits through any outage, and the last colour stays in effect.
+        async for colour in cluster.watch(with_timeout(cluster.state.get, math.inf), 'colour'):
+            print(f'the colour is {colour}', flush=True)
 
 
 asyncio.run(main(os.environ['NODE'], os.environ['PEERS'].split()))
