@@ -55,7 +55,7 @@ def test_program_ends_although_a_deleted_object_uses_a_client_or_cluster() -> No
     lines = output_of(OBJECTS + DELETED, free_url()).splitlines()
     assert lines[5:] == ['done', 'done']
     for error in lines[:5]:
-        assert 'cannot be used while Python ends' in error
+        assert 'cannot be used during interpreter shutdown' in error
 
 
 def test_program_ends_although_a_generator_has_left_a_client_and_a_cluster_open() -> None:

@@ -91,7 +91,7 @@ async def test_forked_child_loses_no_write_of_its_parent(
     assert len(refusals) == uses
     for refusal in refusals:
         assert refusal.startswith(f'StorageFailed: {path} was opened by process ')
-        assert 'open a storage after fork(), not before' in refusal
+        assert 'open the storage after fork(), not before' in refusal
     assert await commands_in(path) == 25
 
 
