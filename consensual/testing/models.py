@@ -33,10 +33,10 @@ State = TypeVar('State', bound=Hashable)
 
 
 class Model(ABC, Generic[State]):
-    """Base class of models. A subclass must define `init` and `step`; all else has defaults.
+    """Base class for models. Subclasses must define `init` and `step`; the rest is optional.
 
     States must be hashable, and `step` must return a new state instead of changing the old one. In
-    the requests that a model receives, lists were replaced by tuples, and dicts by hashable dicts.
+    the requests that a model receives, lists are replaced by tuples, and dicts by hashable dicts.
     """
 
     @abstractmethod
@@ -79,22 +79,22 @@ class Model(ABC, Generic[State]):
         return False
 
     def describe(self, request: Any) -> str:
-        """Return the text of a request for counter-examples, such as `put('a', 1)`."""
+        """Format a request for display in counter-examples, such as `put('a', 1)`."""
         match request:
             case (str(name), *parameters):
                 return f'{name}({", ".join(map(repr, parameters))})'
         return repr(request)
 
     def describe_output(self, output: Any) -> str:
-        """Return the text of an output for counter-examples."""
+        """Format an output for display in counter-examples."""
         return f'an error: {output.text}' if isinstance(output, Raised) else repr(output)
 
     def describe_state(self, state: State) -> str:
-        """Return the text of a state for counter-examples."""
+        """Format a state for display in counter-examples."""
         return repr(state)
 
     def refuse(self, request: Any) -> NoReturn:
-        """Reject a request that the model does not know: raise `ValueError`."""
+        """Raise `ValueError` to reject a request that the model does not support."""
         raise ValueError(
             f'{type(self).__name__} has no operation {request!r}; '
             'see the documentation of the model for valid requests'
@@ -103,7 +103,7 @@ class Model(ABC, Generic[State]):
 
 @dataclass(frozen=True)
 class Register(Model[Hashable]):
-    """Single value that is read and written.
+    """A single value that can be read and written.
 
     initial: the value before the first write.
     """
@@ -129,10 +129,10 @@ class Register(Model[Hashable]):
 
 
 class KeyValue(Model[Hashable]):
-    """Key-value store with compare-and-set. None means no value. Each key is a partition."""
+    """A key-value store with compare-and-set. None means no value. Each key is a partition."""
 
     def init(self) -> Hashable:
-        """Return None: at first, no key has a value."""
+        """Return None, because keys initially have no value."""
         return None
 
     def step(self, state: Hashable, request: Any) -> tuple[Hashable, Any]:
@@ -162,7 +162,7 @@ class KeyValue(Model[Hashable]):
 
 @dataclass(frozen=True)
 class Counter(Model[int]):
-    """Total to which amounts are added.
+    """A counter that keeps a running total.
 
     initial: the total before the first addition.
     """
@@ -192,7 +192,7 @@ class Counter(Model[int]):
 
 
 class Queue(Model[tuple[Any, ...]]):
-    """First-in, first-out queue. Items must not be None, which means that the queue is empty."""
+    """A FIFO queue. Items must not be None, because None stands for an empty queue."""
 
     def init(self) -> tuple[Any, ...]:
         """Return the empty queue."""
@@ -216,11 +216,11 @@ class Lock(Model[Hashable]):
     """Named locks, which are not reentrant. Each lock is a partition.
 
     An `acquire` that waits until the lock is free has the output True. Owners must not be None,
-    which means that the lock is free.
+    because None stands for a free lock.
     """
 
     def init(self) -> Hashable:
-        """Return None: at first, the lock is free."""
+        """Return None, because the lock is initially free."""
         return None
 
     def step(self, state: Hashable, request: Any) -> tuple[Hashable, Any]:
@@ -240,7 +240,7 @@ class Lock(Model[Hashable]):
         self.refuse(request)
 
     def describe_state(self, state: Hashable) -> str:
-        """Return the lock's owner, or that it is free."""
+        """Describe who holds the lock, or say that it is free."""
         return 'free' if state is None else f'held by {state!r}'
 
     def is_reading(self, request: Any, output: Any) -> bool:  # noqa: ARG002

@@ -43,18 +43,18 @@ class Linearizable:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Violation(str):
-    """The history is not linearizable. The text is a readable counter-example.
+    """The history is not linearizable. The string value is a readable counter-example.
 
-    It is a `str`, because pytest shows the message of an `assert` in full only if it is one.
+    This is a subclass of `str`, because pytest truncates any other kind of assertion message.
 
     model: the model that the history was compared with.
-    partition: the part of the model's state in which the violation is. The check ends at the
+    partition: the part of the model's state in which the violation occurred. The check stops at the
         first violation, so other partitions may not have been checked.
     operations: the operations of that partition that may have taken effect, ordered by call.
-    order: some of `operations`, in the valid order that gets furthest in time. It has all
-        operations that returned before `stuck[0]`. No valid order contains `stuck[0]` as well.
+    order: a subset of `operations`, in the valid order that reaches furthest in time. It contains
+        all operations that returned before `stuck[0]`. No valid order contains `stuck[0]` as well.
     stuck: the operations that may follow `order` according to their times, ordered by return. One
-        of them must be next, but the model does not allow the output of any.
+        of them must be next, but the model rejects all of their outputs.
     steps: how many times `Model.step` was called.
     not_done: the operations of that partition that were recorded as not done.
     """
@@ -89,11 +89,11 @@ class Violation(str):
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Undecided:
-    """The check reached its limit of steps or time before it had a result.
+    """The check hit its step or time limit before reaching a verdict.
 
     Use a higher limit, a shorter history, fewer concurrent clients, or more partitions.
 
-    partitions: the parts of the model's state whose check has not ended. All other partitions are
+    partitions: the parts of the model's state that were not fully checked. All other partitions are
         linearizable.
     steps: how many times `Model.step` was called.
     """
@@ -123,7 +123,7 @@ def check(
     """Return whether the history is linearizable with respect to the model.
 
     history: a `History`, or operations in any order.
-    model: the correct behaviour of the system, for operations one after another.
+    model: the correct behaviour of the system when operations run sequentially.
     max_steps: roughly how many times `Model.step` may be called; None for no limit.
     timeout: the maximum duration of the check in seconds; None for no limit. With a timeout, the
         result may depend on the speed of the machine.

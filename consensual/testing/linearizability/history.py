@@ -44,7 +44,7 @@ class Returned:
 
 @dataclass(frozen=True, slots=True)
 class Raised:
-    """The operation took effect and raised an error with `text`, as the code of a command can.
+    """The operation was applied, but its handler raised an error with the message `text`.
 
     A model whose operations can raise returns a `Raised` as the output of a step.
     """
@@ -61,7 +61,7 @@ class NotDone:
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """It is not known whether the operation has taken effect, will do so later, or never will."""
+    """The outcome is unknown: the operation may have taken effect, may do so later, or never."""
 
     reason: str = ''
 
@@ -71,14 +71,14 @@ Outcome = Returned | Raised | NotDone | Unknown
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One call of a client.
+    """A single call made by a client.
 
     client: the client's number or name.
     request: the request in the form that the model understands, such as ('put', 'key', 'value').
     outcome: the result of the call.
-    called, returned: when the call started and ended, in seconds of a clock that all clients share.
-        If one operation ends at the same instant at which another starts, they are concurrent.
-        For an operation with an `Unknown` outcome, `returned` is infinite.
+    called, returned: when the call started and ended, in seconds on a clock that all clients share.
+        If one operation ends at the same instant at which another starts, they are concurrent. For
+        an operation with an `Unknown` outcome, `returned` is infinite.
 
     Raises `ValueError` when `returned` is before `called`.
     """
@@ -101,9 +101,9 @@ class Operation:
 
     @property
     def output(self) -> Hashable:
-        """The output to compare with that of `Model.step`: the returned value, or the `Raised`.
+        """The returned value or the `Raised` outcome, for comparison with `Model.step`.
 
-        Has no meaning for an operation that was not done, or whose outcome is unknown.
+        This is meaningless for an operation that was not done, or whose outcome is unknown.
         """
         return self.outcome.value if isinstance(self.outcome, Returned) else self.outcome
 
@@ -132,15 +132,15 @@ def outcome_of(error: BaseException) -> Outcome:
 
 
 class History:
-    """Recorded operations, ordered by the start of their calls. Iterate over it to get them.
+    """An iterable record of operations, ordered by start time.
 
     All clients must share one history, because their times are compared. Not thread-safe.
 
     clock: returns the time in seconds. With virtual time, use `loop.time`. If the clock does not
-        advance between two calls of `begin` or `end`, the time of the second call is the next
-        greater float, so that their order is kept.
-    outcome_of: returns the outcome for an exception of a call. Replace it for clients that raise
-        other errors than those of this library.
+        advance between two calls of `begin` or `end`, the second call is given the next larger
+        float as its time, which preserves their order.
+    outcome_of: maps an exception raised by a call to an outcome. Replace it if your clients raise
+        errors that do not come from this library.
     """
 
     def __init__(
@@ -166,9 +166,9 @@ class History:
         return iter(tuple(self._operations))
 
     def begin(self, client: int | str, request: Any) -> int:
-        """Record that a call starts now; return its number, for `end`.
+        """Record the start of a call, and return a number to pass to `end`.
 
-        client: the client's number or name. It may have several calls at the same time.
+        client: the client's number or name. A client may have several calls in progress.
         request: the request in the form that the model understands. A copy is recorded.
         """
         number = len(self._operations)
@@ -178,7 +178,7 @@ class History:
         return number
 
     def end(self, number: int, outcome: Outcome) -> None:
-        """Record that a call ends now.
+        """Record the end of a call.
 
         number: the number that `begin` returned.
         outcome: `Returned`, `Raised`, `NotDone` or `Unknown`.
@@ -200,7 +200,7 @@ class History:
         *,
         output: Callable[[Result], Any] | None = None,
     ) -> Result:
-        """Await a call, and record when it started and ended, and its outcome.
+        """Await a call, and record its start time, end time and outcome.
 
         client, request: see `begin`.
         call: a coroutine that has not started, such as `node.execute(...)` or `node.query(...)`.
@@ -208,7 +208,7 @@ class History:
             have been applied.
         output: converts the result to the output of the model; by default they are the same.
 
-        Returns or raises what the call returns or raises. Raises `TypeError` for a task or future,
+        Returns the call's result, or raises its exception. Raises `TypeError` for a task or future,
         which may have started earlier.
         """
         if isinstance(call, Future):

@@ -11,7 +11,7 @@ from consensual.testing.simulation.simulation import Simulation
 
 
 class ClientRequest(Struct, frozen=True):
-    """Command or query of a simulated client.
+    """A command or query that a simulated client sends.
 
     action: the name of the command or query.
     parameters: the parameters of the command or query.
@@ -32,7 +32,7 @@ class Clients:
     Each request goes to a random running node. All of them are recorded in the simulation's
     history.
 
-    draw: generates the next request, and makes all random choices with the given `Random`.
+    draw: generates the next request, using the given `Random` for all random choices.
     count: the number of clients.
     pause: the average time between a reply and the next request, in seconds of virtual time.
     timeout: the timeout of each request, in seconds of virtual time.
@@ -62,7 +62,7 @@ class Clients:
         return f'Clients({self.acknowledged} commands and {self.read} queries succeeded)'
 
     def stop(self) -> None:
-        """Send no more requests. Earlier requests may still be waiting for their replies."""
+        """Stop sending requests. Earlier requests may still be waiting for their replies."""
         self._is_stopped = True
 
     def _schedule_next(self, client: str, random: Random) -> None:
