@@ -24,9 +24,9 @@ async def check_blocks_briefly(call: Callable[[], Awaitable[object]], what: str)
     """
     seconds = min([await _longest_block(call) for _ in range(_CALLS)])
     assert seconds < BLOCKING_LIMIT, (
-        f'{what} blocked the event loop for {1000 * seconds:.0f} ms, and may do so for at most '
-        f'{1000 * BLOCKING_LIMIT:.0f} ms: meanwhile the node sends no heartbeats, so that other '
-        'nodes elect another leader. Await asynchronous functions, or use asyncio.to_thread'
+        f'{what} blocked the event loop for {1000 * seconds:.0f} ms (the limit is '
+        f'{1000 * BLOCKING_LIMIT:.0f} ms). A blocked node cannot send heartbeats, so the other '
+        'nodes will elect a new leader. Use async functions or asyncio.to_thread'
     )
 
 

@@ -50,9 +50,9 @@ async def find_cached_state(make: Callable[[], MethodMachine], calls: Sequence[C
                 continue
             return (
                 f'{call.name}({call.arguments}) leaves {vars(owner)[name]!r:.200} in '
-                f'{type(owner).__name__}.{name}, but after a restart that is {computed!r:.200}: '
-                'snapshots do not contain a `cached_property`. Keep state in an annotated '
-                'attribute, and delete a cached value when it is outdated'
+                f'{type(owner).__name__}.{name}, but after a restart the value is '
+                f'{computed!r:.200}, because snapshots do not include a `cached_property`. Keep '
+                'state in an annotated attribute, and delete cached values when they become stale'
             )
     return None
 

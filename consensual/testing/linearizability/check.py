@@ -105,8 +105,9 @@ class Undecided:
 
     def __repr__(self) -> str:
         return (
-            f'undecided after {self.steps} steps: {len(self.partitions)} partitions are not '
-            f'checked, such as {self.partitions[0]!r}; allow more steps or record shorter histories'
+            f'undecided after {self.steps} steps: {len(self.partitions)} partitions have not been '
+            f'checked, including {self.partitions[0]!r}; allow more steps or record shorter '
+            'histories'
         )
 
 

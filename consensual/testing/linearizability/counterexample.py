@@ -45,15 +45,14 @@ def probable_cause(
         return (
             f'{" and ".join(map(call, effective))} took effect, but '
             f'{"was" if len(effective) == 1 else "were"} recorded as not done. Does the '
-            'application take OutcomeUnknown for a failure? Only ClusterError and '
-            'CallerError mean that nothing was done, and only if no earlier attempt had an '
-            'unknown outcome'
+            'application treat OutcomeUnknown as a failure? Only ClusterError and CallerError mean '
+            'that nothing was done, and only if no earlier attempt had an unknown outcome'
         )
     for operation, state in zip(reversed(order), reversed(states[:-1]), strict=True):
         is_read = model.step(state, wrong.request)[0] == state
         if operation.returned < wrong.called and is_read and is_right_in(state):
             return (
-                f'a stale read: the result was right until {call(operation)}, which had returned '
+                f'a stale read: the result was correct until {call(operation)}, which had returned '
                 'before this call began. Attributes of a replicated object, and queries with '
                 "consistency='local', show the state of one node: await a query instead"
             )
@@ -61,9 +60,9 @@ def probable_cause(
     if superfluous is not None:
         request, number = superfluous
         return (
-            f'{model.describe(request)} took effect too often, by {number}. Does the application '
-            'repeat a command after OutcomeUnknown? Then give each command an id, by which the '
-            'object recognises the repetition'
+            f'{model.describe(request)} took effect too often ({number} extra). Does the '
+            'application repeat a command after OutcomeUnknown? If so, give each command an id so '
+            'that the object can detect duplicates'
         )
     return None
 
@@ -173,13 +172,16 @@ def explain(
         chain(
             headline,
             [f'Probable cause: {cause}.'] if cause else [],
-            ['', f'The end of the valid order that gets furthest ({len(order)} operations):'],
+            [
+                '',
+                f'The last steps of the valid order that gets furthest ({len(order)} operations):',
+            ],
             [f'  before  {model.describe_state(states[start])}'],
             _table(model, shown),
             ['', f'In state {model.describe_state(states[-1])}, one of these must come next:'],
             _table(model, candidates),
             _table(model, unplaced),
-            ['', 'Timeline (one column per event; > means: has not returned):'],
+            ['', 'Timeline (one column per event; > marks a call that has not returned):'],
             _timeline(
                 [(label, operation) for label, operation, _ in shown + candidates + unplaced]
             ),

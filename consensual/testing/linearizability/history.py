@@ -156,7 +156,7 @@ class History:
         self._open: dict[int, Operation] = {}  # operations that have not ended, by number
 
     def __repr__(self) -> str:
-        return f'History({len(self)} operations, {len(self._open)} not ended)'
+        return f'History({len(self)} operations, {len(self._open)} in progress)'
 
     def __len__(self) -> int:
         return len(self._operations)

@@ -221,7 +221,7 @@ class Search:
         if after != state:
             raise ValueError(
                 f'is_reading() returns True for {self._known[number].request!r}, but step() '
-                f'changes the state from {state!r} to {after!r}: correct one of the two'
+                f'changes the state from {state!r} to {after!r}: fix one of these methods'
             )
 
     def _first_return(self) -> int:

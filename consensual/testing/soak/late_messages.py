@@ -86,7 +86,8 @@ class LateMessages:
             return
         follower = random.choice(followers)
         simulation.world.note(
-            f'{leader.name} is to lead again, with late requests of {follower.name}'
+            f'{leader.name} will be re-elected and then receive delayed requests from '
+            f'{follower.name}'
         )
         submit(follower)  # so that it has a session
         yield 0.1

@@ -51,8 +51,8 @@ class Divergence(Exception):
         self.found = found
         self.effects = effects
         super().__init__(
-            f'line {line}: {self.node} (life {self.life}) {problem}; the trace was recorded by '
-            'another version of the code, or was changed'
+            f'line {line}: {self.node} (life {self.life}) {problem}; the trace was recorded by a '
+            'different version of the code, or has been modified'
         )
 
 
@@ -152,10 +152,15 @@ class Replay:
         try:
             effects = core.take_effects(record.now)
         except Exception as error:
-            raise Divergence(line, record, f'raised {error!r} instead of effects') from error
+            raise Divergence(
+                line, record, f'raised {error!r} instead of producing effects'
+            ) from error
         found = digest_of(effects)
         if found != record.digest:
-            problem = f'has other effects: their digest is {found}, recorded was {record.digest}'
+            problem = (
+                f'produced different effects: their digest is {found}, but the trace has '
+                f'{record.digest}'
+            )
             raise Divergence(line, record, problem, found=found, effects=effects)
         return ReplayedRecord(line, record, core.state, effects=effects)
 

@@ -365,7 +365,7 @@ def test_module_can_be_run_by_its_name(tmp_path: Path) -> None:
 @pytest.mark.more
 def test_class_that_is_not_in_a_file_is_refused(tmp_path: Path) -> None:
     done = run_python('-W', 'error', '-c', f'{SCRIPT}main()', folder=tmp_path)
-    assert 'ValueError: Names is not in a file' in done.stderr.splitlines()[-1]
+    assert 'ValueError: Names is not defined in a file' in done.stderr.splitlines()[-1]
 
 
 @pytest.mark.more

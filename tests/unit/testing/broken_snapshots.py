@@ -75,7 +75,11 @@ VALID_SNAPSHOT_TURNS: list[tuple[str, Callable[[], Turn]]] = [
 
 INVALID_SNAPSHOT_TURNS: Cases = {
     snapshot_invariants.snapshot_is_of_what_was_applied: [
-        (compacts, sets_snapshot(index=5), 'has a snapshot up to index 5, but commit index 4'),
+        (
+            compacts,
+            sets_snapshot(index=5),
+            'has a snapshot up to index 5, but its commit index is only 4',
+        ),
         (
             installs,
             lambda turn: turn.cluster_history.committed.pop(5),
@@ -94,12 +98,12 @@ INVALID_SNAPSHOT_TURNS: Cases = {
         (
             compacts,
             sets_snapshot(configuration=entry(1, LESS).payload),
-            'of index and term (1, 1), but the committed one is',
+            'from index and term (1, 1), but the committed configuration is',
         ),
         (
             compacts,
             sets_snapshot(configuration_term=2),
-            'of index and term (1, 2), but the committed one is',
+            'from index and term (1, 2), but the committed configuration is',
         ),
         (
             compacts,
@@ -134,12 +138,12 @@ INVALID_SNAPSHOT_TURNS: Cases = {
         (
             compacted,
             sets('previous.snapshot_index', 4),
-            'has a snapshot up to index 3, after one up to index 4',
+            'has a snapshot up to index 3, but previously had one up to index 4',
         ),
         (
             installs,
             sets('previous.emitted', 5),
-            'restores the state at index 5, although index 5 is already applied',
+            'is restoring the state at index 5, although index 5 is already applied',
         ),
     ],
     snapshot_invariants.entries_are_dropped_for_a_snapshot: [
@@ -151,7 +155,7 @@ INVALID_SNAPSHOT_TURNS: Cases = {
         (
             turn_of,
             lambda turn: turn.disk.contents.apply(Write(2, log_start=2)),
-            'has a log on disk from index 2 on, but the snapshot on disk ends at 0',
+            'has a log on disk that starts at index 2, but the snapshot on disk ends at 0',
         ),
         (
             compacted,
@@ -170,7 +174,7 @@ INVALID_SNAPSHOT_TURNS: Cases = {
         (
             partial(installs, known=LOG),
             None,
-            'replaced its log by a snapshot up to index 5, which the log contains',
+            'replaced its log with a snapshot up to index 5, although the log already',
         )
     ],
     raft_invariants.nothing_is_revealed_before_it_is_durable: [
@@ -211,7 +215,7 @@ INVALID_SNAPSHOT_TURNS: Cases = {
         (
             installs,
             sets('previous.commit_index', 6),
-            'changed its log from index 6 on, but entries up to index 6 are committed',
+            'changed its log starting at index 6, but entries up to index 6 are committed',
         )
     ],
     raft_invariants.applied_index_never_goes_back: [
@@ -221,7 +225,7 @@ INVALID_SNAPSHOT_TURNS: Cases = {
                 sets('effects.first_committed_index', 4)(turn),
                 sets('effects.committed', LOG[3:])(turn),
             ),
-            'applies entries from index 4 on, after index 5',
+            'is applying entries starting at index 4, but the previous entry was at index 5',
         )
     ],
     raft_invariants.committed_is_durable_on_a_quorum: [

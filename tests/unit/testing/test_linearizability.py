@@ -389,11 +389,11 @@ def test_pytest_shows_the_whole_text_of_a_violation() -> None:
 COUNTEREXAMPLE = """
 Not linearizable (KeyValue, partition 'k', 6 operations).
 No order of the operations explains the result that client a got at 7.000000 s: get('k') -> 1
-Probable cause: a stale read: the result was right until put('k', 2) of client b, which had \
+Probable cause: a stale read: the result was correct until put('k', 2) of client b, which had \
 returned before this call began. Attributes of a replicated object, and queries with \
 consistency='local', show the state of one node: await a query instead.
 
-The end of the valid order that gets furthest (3 operations):
+The last steps of the valid order that gets furthest (3 operations):
   before  None
      1  client a  put('k', 1) -> None  [0.000000, 1.000000]  then 1
      2  client b  put('k', 2) -> None  [2.000000, 5.000000]  then 2
@@ -403,7 +403,7 @@ In state 2, one of these must come next:
      A  client a  get('k') -> 1  [6.000000, 7.000000]  but the model allows 2
     ?1  client d  put('k', 3) -> ?  [5.500000, ...  may have taken effect, but that would not help
 
-Timeline (one column per event; > means: has not returned):
+Timeline (one column per event; > marks a call that has not returned):
   client a  |1--|                       |A--|
   client b          |2----------|
   client c              |3--|
@@ -430,4 +430,4 @@ def test_violation_is_explained_if_requests_are_not_hashable() -> None:
     operations = [done('a', 0, 1, ('add', 1, {'tag'}), 1), done('a', 2, 3, ('get',), 2)]
     result = check(operations, Tagged())
     assert isinstance(result, Violation)
-    assert "add(1, {'tag'}) took effect too often, by 1" in result
+    assert "add(1, {'tag'}) took effect too often (1 extra)" in result

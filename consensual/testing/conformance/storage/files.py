@@ -59,7 +59,8 @@ class FileStorageConformance:
                     f'{situation}, load in another process must raise StorageLocked while this one '
                     f'uses the data, not: {result}. Two nodes with the same data could vote for '
                     'two leaders in one term. Lock the data for all processes, for example with '
-                    'fcntl.flock. If a file is replaced, its lock is lost: lock a separate file'
+                    'fcntl.flock. If a file is replaced, its lock is lost, so use a separate lock '
+                    'file'
                 )
                 await storage.write(snapshot=snapshot_of(4), log_start=5)
 
@@ -95,8 +96,9 @@ class FileStorageConformance:
         """
         if not page_cache.can_tell(self.directory):
             pytest.skip(
-                'this system does not tell whether data is on the disk. This test needs Linux 6.5 '
-                'or later, and a temporary directory on a disk: pytest --basetemp=DIRECTORY'
+                'this system cannot report whether data has reached the disk. The test needs Linux '
+                '6.5 or later, and a temporary directory on a real disk: use pytest '
+                '--basetemp=DIRECTORY'
             )
         random = Random(1)  # noqa: S311 - reproducible
         async with _storage_of(self) as storage:
@@ -112,7 +114,7 @@ class FileStorageConformance:
                 if not places:
                     pytest.skip('no file in self.directory contains the text of an entry')
                 assert any(page_cache.is_on_disk(*place, len(text)) for place in places), (
-                    f'a completed write is not on the disk yet, only in the memory of the system '
+                    'a completed write is not on the disk yet, only in the page cache '
                     f'({places[0][0].name}). A power failure would lose commands and votes that '
                     'others rely on: call os.fsync before the write completes (on macOS, fcntl '
                     'with F_FULLFSYNC)'
@@ -141,13 +143,16 @@ class FileStorageConformance:
                     before.get(changed[0], b'')
                 ):
                     # Only for an append does this test know what a crash can leave in the files.
-                    pytest.skip('a write does not just append to one file in self.directory')
+                    pytest.skip(
+                        'this test only applies if each write appends to a single file in '
+                        'self.directory'
+                    )
                 path = changed[0]
                 old_size = len(before.get(changed[0], b''))
                 added = path.stat().st_size - old_size
                 os.truncate(path, old_size + max(1, int(part * added)))
                 storage.model = model
-                situation = f'kill -9 during a write, of which {part:.0%} are in the file'
+                situation = f'kill -9 during a write, after {part:.0%} of it had reached the file'
                 with _naming(situation):
                     await storage.crash_and_check(situation, write)
                     await _check_usable(storage, situation)
@@ -190,9 +195,9 @@ class FileStorageConformance:
                         break
                     await asyncio.sleep(0.1)
                 assert error is None, (
-                    f'load raised {failure!r:.200}. Then the file was repaired, but load raised '
-                    f'{error!r:.200}: the node cannot start again in this process. Release the '
-                    'lock before load raises, because the node does not call close then'
+                    f'load raised {failure!r:.200}. After the file was repaired, load raised '
+                    f'{error!r:.200}, so the node cannot start again in this process. Release the '
+                    'lock before load raises: the node does not call close after a failed load'
                 )
                 await result_of(repaired.close())
         finally:
@@ -272,7 +277,7 @@ def _largest_file(size: int) -> Iterator[None]:
     """Let writes of this process fail if a file would exceed `size` bytes, as on a full disk."""
     resource = pytest.importorskip('resource', reason='this system cannot limit the size of files')
     if signal.getsignal(signal.SIGXFSZ) != signal.SIG_IGN:
-        pytest.skip('the signal SIGXFSZ would end this process')
+        pytest.skip('the SIGXFSZ signal would terminate this process')
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
     try:

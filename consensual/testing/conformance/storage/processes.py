@@ -40,7 +40,7 @@ class OtherProcess:
 
     def __init__(self, suite: Any) -> None:
         if os.name != 'posix':
-            pytest.skip('this test needs the signals and processes of POSIX')
+            pytest.skip('this test requires POSIX signals and processes')
         try:
             self._suite = pickle.dumps(suite)
         except Exception as error:  # noqa: BLE001 - depends on the attributes of the suite
@@ -82,7 +82,7 @@ class OtherProcess:
         if process.returncode:
             _skip(process.stderr.decode(errors='replace').strip().rpartition('\n')[2])
         if result == 'empty':
-            pytest.skip('other processes do not see the data of this storage, or it has no files')
+            pytest.skip('this storage has no files, or its data is not visible to other processes')
         return result
 
 

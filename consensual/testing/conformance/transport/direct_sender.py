@@ -55,7 +55,7 @@ class PostedMessage:
 
     async def reply(self) -> Any:
         """Wait for the reply or the error, and return it."""
-        await self._transport.in_time(self._has_reply.wait(), 'the call of on_reply')
+        await self._transport.in_time(self._has_reply.wait(), 'the call to on_reply')
         return self.replies[0]
 
 
@@ -87,9 +87,11 @@ class DirectSenderConformance:
             assert text is None, f'a large posted message or its reply was changed: {text}'
             fake_node.respond = always({})
             reply = await _post(transport, sender, 'a', LARGEST_MESSAGE).reply()
-            assert reply == {}, f'the largest message of a node did not arrive: {reply!r:.200}'
+            assert reply == {}, (
+                f'the largest message that a node can send did not arrive: {reply!r:.200}'
+            )
             text = difference(LARGEST_MESSAGE, fake_node.arrived[-1][1])
-            assert text is None, f'the largest message of a node was changed: {text}'
+            assert text is None, f'the largest message that a node can send was changed: {text}'
 
     async def test_post_calls_on_reply_once(self) -> None:
         """`on_reply` is called after `post` has returned, also if the message cannot be sent."""
@@ -144,9 +146,11 @@ class DirectSenderConformance:
                 replies = [*cancelled.replies]
                 cancelled.cancel()
                 reply = await _post(transport, sender, 'a', {}).reply()
-                situation = f'a call was cancelled {steps} steps of the event loop after its start'
-                assert reply == {}, f'{situation}. The next one got {reply!r:.200}'
-                assert cancelled.replies == replies, f'{situation}. It got a reply after that'
+                situation = f'a call was cancelled {steps} event loop iterations after it started'
+                assert reply == {}, f'{situation}. The next call got {reply!r:.200}'
+                assert cancelled.replies == replies, (
+                    f'{situation}. It still received a reply afterwards'
+                )
                 if replies:
                     break
 
@@ -158,7 +162,8 @@ class DirectSenderConformance:
             for name in ('a', 'missing', 'unknown'):
                 reply = await _post(transport, sender, name, {}).reply()
                 assert isinstance(reply, ConsensualError), (
-                    f'on_reply must get a ConsensualError if there is no reply, not {reply!r:.200}'
+                    'if there is no reply, on_reply must be called with a ConsensualError, not '
+                    f'{reply!r:.200}'
                 )
             fake_node.respond = echo
             assert await _post(transport, sender, 'a', {'a': 1}).reply() == {'a': 1}
@@ -204,7 +209,7 @@ async def _direct_pair(
     """
     sender = await transport.sender('a', 'missing', 'silent')
     if not isinstance(sender, DirectSender):
-        pytest.skip('the Sender has no method post, which is optional')
+        pytest.skip('the Sender does not implement the optional post method')
     await transport.running_receiver('unknown')
     _, fake_node = await transport.running_receiver('a', respond)
     return sender, fake_node
