@@ -132,7 +132,7 @@ class Sessions:
         self.tokens[name] = secrets.token_hex(4)
 
 
-@found('something else at each call', ('lock',))
+@found('behaves differently on each call', ('lock',))
 @dataclass
 class ProcessAsOwner:
     owner: int = 0
@@ -146,7 +146,7 @@ class Token:
     pass
 
 
-@found(r'address of an object', ('issue',))
+@found(r'address in the default repr', ('issue',))
 @dataclass
 class TextOfAnObject:
     issued: str = ''
@@ -175,7 +175,7 @@ class Comment:
     at: date = date.today()
 
 
-@found('the default of Comment.at: each process computes that', ('add', 'hi'))
+@found('the default of Comment.at: each process computes a different value', ('add', 'hi'))
 @dataclass
 class DefaultOfTheImport:
     comments: list[Comment] = field(default_factory=list)

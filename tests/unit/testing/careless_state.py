@@ -105,7 +105,7 @@ class HistoryOutside:
 total = 0
 
 
-@found('last is 2 on one, and 1 on another.* global variable .*total', ('add', 1))
+@found('last is 2 on one node and 1 on another.* global variable .*total', ('add', 1))
 @dataclass
 class GlobalStatement:
     last: int = 0
@@ -120,7 +120,7 @@ class GlobalStatement:
 numbers = count(1)
 
 
-@found('last is 2 on one, and 1 on another.* global variable numbers', ('write',))
+@found('last is 2 on one node and 1 on another.* global variable numbers', ('write',))
 @dataclass
 class NumberFromIterator:
     """One call is enough, because all calls are made twice."""
@@ -164,7 +164,9 @@ class Plugin:
     installed: ClassVar[list[str]] = []
 
 
-@found(r"it returns \['a'\] on one, and \[\] .* Plugin.installed", ('install', 'a'), ('installed',))
+@found(
+    r"it returns \['a'\] on one node and \[\] .* Plugin.installed", ('install', 'a'), ('installed',)
+)
 @dataclass
 class DataInAnotherClass:
     count: int = 0
@@ -215,7 +217,7 @@ class SharedMeter:
 
 
 @found(
-    r'it returns 3 on one, and 4 on another.* cache of CachedPrices.look_up\(\)',
+    r'it returns 3 on one node and 4 on another.* cache of CachedPrices.look_up\(\)',
     *[('set', 'tea', 3), ('total', ['tea']), ('set', 'tea', 4), ('total', ['tea'])],
 )
 @dataclass(eq=False)
@@ -236,7 +238,7 @@ class CachedPrices:
 
 
 @found(
-    'total.* it returns 3 on one, and 7 on another.* `cached_property`',
+    'total.* it returns 3 on one node and 7 on another.* `cached_property`',
     *[('add', 3), ('total',), ('add', 4), ('total',)],
 )
 @dataclass
@@ -265,7 +267,7 @@ class Basket:
         return sum(self.prices)
 
 
-@found('due is 3 on one, and 6 on another.* `cached_property`', ('add', 3))
+@found('due is 3 on one node and 6 on another.* `cached_property`', ('add', 3))
 @dataclass
 class OutdatedTotalOfARecord:
     basket: Basket = field(default_factory=Basket)
@@ -302,7 +304,7 @@ class Card:
     name: str
 
 
-@found('cards is .* when the object is a copy', ('play', 'a'), ('play', 'b'))
+@found('cards is .* on a copy of the object', ('play', 'a'), ('play', 'b'))
 @dataclass
 class IsForRecords:
     cards: list[Card] = field(default_factory=list)
@@ -318,7 +320,7 @@ class IsForRecords:
 NO_CARD = Card('')
 
 
-@found('it returns True on one, and False on another.* Use `==`', ('clear',), ('is_clear',))
+@found('it returns True on one node and False on another.* Use `==`', ('clear',), ('is_clear',))
 @dataclass
 class IsInQuery:
     top: Card = NO_CARD
@@ -332,7 +334,7 @@ class IsInQuery:
         return self.top is NO_CARD
 
 
-@found('changes is .* when the object is a copy', ('set', 'a'), ('set', 'b'))
+@found('changes is .* on a copy of the object', ('set', 'a'), ('set', 'b'))
 class CountsAssignments:
     changes: int
     value: str
