@@ -24,5 +24,7 @@ def suggest(unknown: object, known: Iterable[str]) -> str:
     if near:
         return f'did you mean {" or ".join(map(repr, near))}?'
     if len(names) > NAMES_SHOWN:
-        return f'available: {names[:NAMES_SHOWN]} and more, which `consensual describe` lists'
+        return (
+            f'available: {names[:NAMES_SHOWN]} and more; run `consensual describe` to list them all'
+        )
     return f'available: {names}'

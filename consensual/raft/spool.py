@@ -77,7 +77,8 @@ class Spool:
             except OSError as error:
                 self._has_room = False
                 logging.getLogger('consensual').warning(
-                    'a snapshot is kept in memory, because %s cannot take a temporary copy: %s',
+                    'keeping a snapshot in memory, because a temporary copy cannot be written to '
+                    '%s: %s',
                     self._directory,
                     error,
                 )
@@ -85,7 +86,7 @@ class Spool:
 
     def _write_chunk(self, directory: Path) -> None:
         if disk_usage(directory).free < DISK_FACTOR * len(self._chunks) * CHUNK_SIZE + DISK_RESERVE:
-            raise OSError(errno.ENOSPC, 'too little space would be left')
+            raise OSError(errno.ENOSPC, 'not enough free space would be left')
         if self._file is None:
             self._file = TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115 - see below
             finalize(self, self._file.close).atexit = False  # a node may stop in an exit handler

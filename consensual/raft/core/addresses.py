@@ -20,8 +20,8 @@ WARNING_ROUND = 3
 """The round of pre-votes by which the other members have had time to reach this node."""
 
 OTHER_URL_ADVICE = (
-    'Start it again with the stored URL. To change a URL, or to turn TLS on or off, see '
-    '"Change addresses" in the manual.'
+    'Restart it with the stored URL. To change a URL, or to turn TLS on or off, see "Change '
+    'addresses" in the manual.'
 )
 
 
@@ -44,6 +44,6 @@ def warn_if_unreached(state: State) -> None:
 def describe_other_url(state: State) -> str:
     """Return the sentence that reports `State.may_be_unreachable`."""
     return (
-        f'{state.id} runs as {state.address.url}, but its cluster has stored {state.me.url} for '
-        'it, and no other member has reached it there.'
+        f'{state.id} is running at {state.address.url}, but the cluster has stored its URL as '
+        f'{state.me.url}, and no other member has reached it there.'
     )

@@ -28,17 +28,18 @@ from consensual.raft.unawaited import warn_of_async
 
 @with_old_names
 class PeerMetrics(Struct, frozen=True):
-    """Replication progress of one peer, as its leader knows it.
+    """Replication progress of one peer, as seen by the leader.
 
     url: the peer's address.
     flow: 'probe' while the leader searches for the last matching entry, 'replicate' while it sends
         entries, 'snapshot' while it sends a snapshot.
     match_index: the last entry known to be stored by the peer, counted as in `NodeStatus`.
-    lag: number of entries in the leader's log after `match_index`. A batch counts as its commands.
+    lag: number of entries in the leader's log after `match_index`. Each command in a batch counts
+        separately.
     in_flight: messages with entries or snapshot chunks that the peer has not replied to yet.
     seconds_since_reply: seconds since the peer's last reply.
-    snapshot_progress: the share of the snapshot that the peer has received, from 0 to 1; None while
-        no snapshot is sent.
+    snapshot_progress: the fraction of the snapshot that the peer has received, from 0 to 1; None if
+        no snapshot is being sent.
     """
 
     url: URL
@@ -52,15 +53,15 @@ class PeerMetrics(Struct, frozen=True):
 
 @with_old_names
 class NodeMetrics(Struct, frozen=True):
-    """Measurements of a node at one moment.
+    """A node's measurements at one point in time.
 
     election_timeout: the node's setting, in seconds. See `Node.from_url`.
-    seconds_since_leader: seconds since the last message of the leader; 0 on the leader itself,
+    seconds_since_leader: seconds since the last message from the leader; 0 on the leader itself,
         None if no leader is known.
     is_commit_index_current: True once an entry of the current term is committed. Until then, the
         commit index may be too low.
-    log_entries: number of entries in the log, without compacted ones. A batch counts as its
-        commands.
+    log_entries: number of entries in the log, excluding compacted ones. Each command in a batch
+        counts separately.
     snapshot_size: size of the latest snapshot in bytes; 0 without a snapshot.
     peers: replication progress of all peers; empty unless the node is the leader.
     """

@@ -25,8 +25,8 @@ class Upgradable(Protocol):
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
         warn(
-            f'a node never calls {cls.__name__}.use: pass changes= to the node, and read '
-            'context.changes in commands',
+            f'nodes never call {cls.__name__}.use: pass changes= to the node, and read '
+            'context.changes in your commands',
             FutureWarning,
             stacklevel=1,
         )

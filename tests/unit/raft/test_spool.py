@@ -49,7 +49,7 @@ def test_data_is_complete_if_the_disk_fails_in_the_middle(
     spool.flush()
     monkeypatch.setattr('consensual.raft.spool.disk_usage', fail)
     assert bytes(spool.collect([DATA]).data) == DATA + DATA
-    assert 'kept in memory' in caplog.text
+    assert 'keeping a snapshot in memory' in caplog.text
 
 
 @pytest.mark.more
@@ -65,4 +65,4 @@ async def test_spool_does_not_take_the_space_that_the_storage_needs(
     usage = SimpleNamespace(free=needed - CHUNK_SIZE)
     monkeypatch.setattr('consensual.raft.spool.disk_usage', lambda _: usage)
     assert bytes(Spool(tmp_path).collect(3 * [DATA]).data) == 3 * DATA
-    assert 'kept in memory' in caplog.text
+    assert 'keeping a snapshot in memory' in caplog.text

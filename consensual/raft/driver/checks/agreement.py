@@ -85,9 +85,9 @@ class Agreement:
         if differing:
             self.has_differed = True
             self.fail(
-                f'the states of {differing[0]} and {voter.id} differ. A command was edited without '
-                'a flag in `changes`, or is not deterministic, or a method that changes the state '
-                'lacks `@command`. For advice, run: consensual verify'
+                f'the states of {differing[0]} and {voter.id} differ. Either a command was edited '
+                'without a flag in `changes`, a command is not deterministic, or a method changes '
+                'the state without `@command`. For advice, run: consensual verify'
             )
         elif not self.awaited:
             self.digest = answer.digest
@@ -109,7 +109,7 @@ class Agreement:
                 case Answer() as answer:
                     foreseen.add(answer)
                 case Proposal() as proposal if self.is_replaced_by(proposal):
-                    foreseen.fail('another attempt has begun')
+                    foreseen.fail('another attempt has started')
             if not foreseen.is_open:
                 break
         return foreseen

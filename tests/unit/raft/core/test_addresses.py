@@ -85,7 +85,7 @@ def test_only_voter_campaigns_without_being_reached_and_warns():
     core = moved_core('')
     core.time_out()
     assert core.role == 'leader'
-    assert 'runs as memory://a, but its cluster has stored memory://a/old' in core.notices[0]
+    assert 'at memory://a, but the cluster has stored its URL as memory://a/old' in core.notices[0]
 
 
 def test_node_warns_once_when_the_others_have_had_time_to_reach_it():
@@ -95,7 +95,7 @@ def test_node_warns_once_when_the_others_have_had_time_to_reach_it():
         begin_round(core)
         counts.append(len(core.notices))
     assert counts == [0] * (WARNING_ROUND - 1) + [1, 1, 1]
-    assert 'runs as memory://a, but its cluster has stored memory://a/old' in core.notices[0]
+    assert 'at memory://a, but the cluster has stored its URL as memory://a/old' in core.notices[0]
 
 
 def test_removed_voter_detaches_and_keeps_its_data():

@@ -186,7 +186,7 @@ async def test_members_that_have_all_moved_name_both_urls_and_the_procedure(capl
         await hosts.restart('abc', NEW)
         await asyncio.sleep(10)
         problem = str(hosts.nodes['a'].problems()[0])
-    assert 'a runs as unix://a/new, but its cluster has stored unix://a/old' in problem
+    assert 'at unix://a/new, but the cluster has stored its URL as unix://a/old' in problem
     assert '"Change addresses"' in problem
     assert caplog.text.count(problem) == 1
 

@@ -105,7 +105,7 @@ async def test_new_member_reports_how_much_of_a_snapshot_it_has_received(
         assert await (await attach_slowly(cluster)) is None
         await sleep(10)
         first, *_, last = reports(caplog)
-        assert re.fullmatch(r'b receives a snapshot: [1-4]\.\d of 5\.0 MB', first)
+        assert re.fullmatch(r'b is receiving a snapshot: [1-4]\.\d of 5\.0 MB', first)
         assert last == 'b has caught up'
 
 
@@ -137,7 +137,7 @@ async def test_member_that_has_lost_its_leader_reports_no_progress(
         cluster.network.cut_off('a')
         await sleep(60)
         attaching.cancel()
-        assert all('receives a snapshot' in text for text in reports(caplog))
+        assert all('is receiving a snapshot' in text for text in reports(caplog))
         assert len(reports(caplog)) <= 2
 
 
@@ -225,7 +225,7 @@ async def test_node_without_a_leader_names_the_nodes_that_do_not_reply(
 def waits_for(names: str, reason: str = 'the node at memory://{} is stopped') -> str:
     """Return the warning of node a. It has the reason, because the other nodes may refuse it."""
     obstacles = [f'{name} does not reply ({reason.format(name)})' for name in names]
-    return f'a waits for the other nodes: {"; ".join(obstacles)}'
+    return f'a is waiting for the other nodes: {"; ".join(obstacles)}'
 
 
 @pytest.mark.more

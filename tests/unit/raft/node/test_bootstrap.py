@@ -47,7 +47,9 @@ async def test_start_logs_causes_only_if_the_wait_lasts_and_no_line_twice(
         await asyncio.sleep(25)
         assert caplog.messages == ['a waits for c']
         await asyncio.sleep(10)
-        assert caplog.messages[1:] == [f'a waits for the other nodes: c does not reply {REASON}']
+        assert caplog.messages[1:] == [
+            f'a is waiting for the other nodes: c does not reply {REASON}'
+        ]
         await start(cluster, 'c')
         await cluster['a'].execute('add', 'x')
         assert len(set(caplog.messages)) == len(caplog.messages)
@@ -97,7 +99,7 @@ async def test_node_without_a_list_of_peers_is_still_named(
         await start(cluster, 'a')
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
         (message,) = caplog.messages
-        assert 'b takes no part in a bootstrap' in message
+        assert 'b is not taking part in forming a cluster' in message
 
 
 async def test_single_peer_forms_a_cluster_at_once() -> None:
@@ -266,7 +268,7 @@ async def test_different_lists_are_reported_and_found_no_cluster() -> None:
         await cluster.make('a', peers=urls_of('ab')).start()
         await cluster.make('b', peers=urls_of('abc')).start()
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
-        assert cluster['a'].status.obstacles == ('b has another list of peers: a, b, c',)
+        assert cluster['a'].status.obstacles == ('b has a different list of peers: a, b, c',)
         assert cluster['b'].status.role == cluster['a'].status.role == 'detached'
 
 
@@ -278,7 +280,9 @@ async def test_wrong_address_in_the_list_is_reported() -> None:
         await other.start()
         cluster.network.nodes[url_of('b').authority] = other
         await asyncio.sleep(5 * ELECTION_TIMEOUT)
-        assert cluster['a'].status.obstacles == ('the node at memory://b/ has the id c, not b',)
+        assert cluster['a'].status.obstacles == (
+            'the node at memory://b/ identifies itself as c, not b',
+        )
 
 
 async def test_obstacles_do_not_change_while_a_node_waits_for_replies() -> None:

@@ -171,7 +171,7 @@ async def test_no_empty_cluster_forms_if_one_peer_has_a_backup() -> None:
         await start(cluster, 'a')
         await start(cluster, 'b', load_backup=make_backup)
         await asyncio.sleep(10)
-        assert 'give it to all nodes' in cluster['a'].status.obstacles[0]
+        assert 'give the backup to all nodes' in cluster['a'].status.obstacles[0]
 
 
 async def test_backup_that_cannot_be_read_stops_the_node() -> None:

@@ -32,7 +32,7 @@ async def test_cluster_forms_with_the_heartbeat_that_the_log_advises(
         assert cluster['a'].status.obstacles
     texts = warnings_in(caplog)
     assert len(texts) == 6
-    assert f'the replies of b arrive after {seconds:g} s' in ' '.join(texts)
+    assert f'replies from b take {seconds:g} s' in ' '.join(texts)
     found = re.search(r'--heartbeat ([\d.]+)', texts[0])
     assert found is not None
     caplog.clear()

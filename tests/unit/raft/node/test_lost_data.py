@@ -61,7 +61,7 @@ async def test_voter_that_lost_its_data_is_readmitted_automatically(
         assert await cluster[lost].execute('add', 2) == 2
         await cluster.until_equal()
         assert cluster.ledgers[lost].entries == [1, 2]
-        warning = f'{lost} lost its data: it does not vote until it has caught up'
+        warning = f'{lost} lost its data: it will not vote until it has caught up'
         assert [it.levelno for it in caplog.records if warning in it.message] == [logging.WARNING]
 
 

@@ -36,8 +36,8 @@ async def test_leader_that_steps_down_gives_the_reasons(caplog: Log) -> None:
     async with Cluster('abc') as cluster:
         cluster.network.add(REFUSE, sender='a')
         await cluster.until_led('bc')
-        await cluster.until(lambda: find(caplog, 'a steps down'))
-    assert find(caplog, 'a steps down')[0].endswith(f'(b: {REASON}; c: {REASON})')
+        await cluster.until(lambda: find(caplog, 'a is stepping down'))
+    assert find(caplog, 'a is stepping down')[0].endswith(f'(b: {REASON}; c: {REASON})')
 
 
 async def test_reason_of_an_earlier_outage_is_not_given(caplog: Log) -> None:
@@ -47,8 +47,8 @@ async def test_reason_of_an_earlier_outage_is_not_given(caplog: Log) -> None:
         cluster.network.heal()
         await asyncio.sleep(1)
         cluster.network.cut_off('a', fault=hang)
-        await cluster.until(lambda: find(caplog, 'a steps down'))
-    assert REASON not in find(caplog, 'a steps down')[0]
+        await cluster.until(lambda: find(caplog, 'a is stepping down'))
+    assert REASON not in find(caplog, 'a is stepping down')[0]
 
 
 async def test_problem_and_refused_operations_give_the_reason() -> None:
