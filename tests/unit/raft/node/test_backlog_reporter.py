@@ -205,14 +205,14 @@ async def test_node_without_a_leader_names_the_nodes_that_do_not_reply(
             caplog.clear()
             await cluster['a'].start()
             await sleep(25)
-            assert reports(caplog) == ['a waits for b, c, d, e']
+            assert reports(caplog) == ['a is waiting for b, c, d, e']
             await sleep(15)
             assert reports(caplog)[1:] == [waits_for('bcde')]
             await cluster['b'].start()
             await sleep(40)
             assert set(reports(caplog)[2:]) == {
                 waits_for('cde'),
-                'b waits for c, d, e',
+                'b is waiting for c, d, e',
                 waits_for('cde').replace('a', 'b', 1),
             }
             assert {record.levelno for record in caplog.records[-2:]} == {logging.WARNING}

@@ -45,7 +45,7 @@ async def test_start_logs_causes_only_if_the_wait_lasts_and_no_line_twice(
     async with Cluster('', peers=urls_of('ac')) as cluster:
         await start(cluster, 'a')
         await asyncio.sleep(25)
-        assert caplog.messages == ['a waits for c']
+        assert caplog.messages == ['a is waiting for c']
         await asyncio.sleep(10)
         assert caplog.messages[1:] == [
             f'a is waiting for the other nodes: c does not reply {REASON}'
@@ -88,7 +88,7 @@ async def test_start_names_only_the_late_node_while_another_waits_to_check_its_f
         await asyncio.sleep(20)
         await start(cluster, 'c')
         await cluster['a'].execute('add', 'x')
-        assert sorted(caplog.messages) == ['a waits for c', 'b waits for c']
+        assert sorted(caplog.messages) == ['a is waiting for c', 'b is waiting for c']
 
 
 async def test_node_without_a_list_of_peers_is_still_named(

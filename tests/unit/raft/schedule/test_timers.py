@@ -269,11 +269,11 @@ async def test_nothing_of_this_is_in_use_before_protocol_version_3(
         for action, parameters in ('set', [[1, 'note', 1]]), ('cancel', 'k'), ('take', 1):
             with pytest.raises(ProcessorFailed, match=r'NotInUse.*consensual 3'):
                 await cluster['b'].execute(action, parameters)
-        with pytest.raises(NotInUse, match=r'consensual 3.*newest version on a, c'):
+        with pytest.raises(NotInUse, match=r'protocol version 3.*newest version on a, c'):
             async with cluster['b'].lease():
                 pytest.fail('the body ran')
         cluster.machines['b'].queries = {'values': str}
-        with pytest.raises(NotInUse, match='needs consensual 3'):
+        with pytest.raises(NotInUse, match='needs protocol version 3'):
             await anext(cluster['b'].watch_query('values'))
         actions = {action for entry in cluster.entries_after('a', 0) for action in entry}
         assert not [action for action in actions if action.startswith('@consensual')]
