@@ -129,7 +129,7 @@ async def test_backup_on_one_of_several_peers_is_not_lost_silently(tmp_path: Pat
         await first.start()
 
         async def has_explained() -> bool:
-            return any('give it to all nodes' in line for line in first.log)
+            return any('give the backup to all nodes' in line for line in first.log)
 
         await wait_until(has_explained)
         assert (await status_of(first.url))['cluster_id'] is None

@@ -87,7 +87,7 @@ async def test_no_job_is_lost_by_a_stop_a_kill_and_a_lost_disk(members: list[Mem
     await leader.start()
     await leader.call('work')
     await leader.call('put', jobs[15:])
-    assert 'installs a snapshot' in leader.log.read_text()
+    assert 'is installing a snapshot' in leader.log.read_text()
 
     async def are_all_done() -> bool:
         return [await member.call('local_done') for member in members] == [jobs] * 3

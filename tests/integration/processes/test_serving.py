@@ -231,7 +231,7 @@ async def test_nodes_with_the_same_peers_need_no_other_command(tmp_path: Path) -
     async with killed_at_the_end(*processes), RestClient(urls) as client:
         await third.start()
         await first.start()
-        await wait_until(lambda: has_logged(first, f'{first.url.authority} waits for '))
+        await wait_until(lambda: has_logged(first, f'{first.url.authority} is waiting for '))
         await second.start()
         await client.ask('POST', '/put', {'key': 'k', 'value': 1}, timeout=20)
         for process in processes:

@@ -43,7 +43,7 @@ LEDGER = 'tests.system.crashes.ledger:SummarisingLedger'
 ADVICE = re.compile(r'`consensual (storage discard .+? --node URL)`')
 """Finds the repair command in the error message of a node that refuses to start."""
 
-AWAITS_READMISSION = 'does not vote or serve requests until'
+AWAITS_READMISSION = 'will not vote or serve requests until'
 """Part of the warning that a node logs when its leader shows that its data are out of date."""
 
 

@@ -69,7 +69,7 @@ async def test_body_is_cancelled_within_the_margin_and_then_until_it_ends(
             await hold()
         await asyncio.sleep(30)  # no cancellation follows the block
     assert times == pytest.approx([9, 19, 29], abs=0.1)
-    assert caplog.text.count('is cancelled again') == 3
+    assert caplog.text.count('is being cancelled again') == 3
     assert asyncio.current_task().cancelling() == 0
 
 

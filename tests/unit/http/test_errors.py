@@ -226,7 +226,7 @@ async def test_unknown_outcome_is_504() -> None:
         cluster.network.add(hang, sender='a', receiver='b')
         answer = await ask(client, 'POST', '/add?timeout=0.1', 1)
         assert answer.status == 504
-        assert 'may be applied later or never' in str(answer.error)
+        assert 'may be applied later, or may never be applied' in str(answer.error)
 
 
 async def test_query_is_cancelled_after_its_timeout(monkeypatch: pytest.MonkeyPatch) -> None:

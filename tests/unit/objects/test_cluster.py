@@ -366,7 +366,7 @@ async def test_healthy_first_start_warns_once_of_each_node_that_waits(
     warnings = [each.getMessage() for each in caplog.records if each.levelname == 'WARNING']
     first, second, third = order
     others = ', '.join(sorted([second, third]))
-    assert warnings == [f'{first} waits for {others}', f'{second} waits for {third}']
+    assert warnings == [f'{first} is waiting for {others}', f'{second} is waiting for {third}']
 
 
 @pytest.mark.asyncio
@@ -380,5 +380,5 @@ async def test_replica_that_starts_first_names_its_peers_and_only_later_the_caus
     early = caplog.messages
     await asyncio.sleep(10)
     await replica.stop()
-    assert early == ['r waits for a, b, c']
+    assert early == ['r is waiting for a, b, c']
     assert 'a does not reply' in caplog.text

@@ -48,7 +48,7 @@ async def test_release_with_a_new_command_can_be_rolled_back_until_that_is_calle
         async with one_node(state, tmp_path) as cluster:
             await cluster.node.operations.upgrade()
             assert await state.add() == count
-    assert caplog.text.count("a lacks commands that its cluster has: 'subtract'") == 1
+    assert caplog.text.count("a is missing commands that its cluster has: 'subtract'") == 1
     async with one_node(New(), tmp_path) as cluster:
         assert await cluster.state.subtract() == 3
     with pytest.raises(UnknownAction, match="no handler for the command 'subtract'"):
