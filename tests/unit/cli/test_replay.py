@@ -203,7 +203,7 @@ def test_output_that_differs_from_the_trace_is_reported(path: Path, capsys: Outp
     assert main(['replay', str(path)]) == 1
     lines = lines_of(capsys)
     at = next(n for n, line in enumerate(lines) if line.startswith('DIVERGENCE: line 5: a '))
-    assert f'digest is {digest}, recorded was 01234567' in lines[at]
+    assert f'digest is {digest}, but the trace has 01234567' in lines[at]
     assert lines[at + 1] == f'recorded by consensual 0.0.1, replayed by {__version__}'
     assert lines[at + 2].startswith('output of a now: write 1: term and vote, 2 entries')
     assert 'a     1     leader    1     a     2/1   0       0        a' in lines
