@@ -143,6 +143,13 @@ async def put(at, count=1):
         await at.part.put(1, keep=3600)
 
 
+async def feed_workers(at):
+    """One job at a time. A worker could otherwise take them all before it is cancelled."""
+    for _ in range(3):
+        await put(at)
+        await asyncio.sleep(1)
+
+
 async def drain(at):
     with suppress(TimeoutError):
         while True:
@@ -279,7 +286,7 @@ CALLS = [
         put_and_work,
         part=Queue[int],
         before=put,
-        after=partial(put, count=3),
+        after=feed_workers,
         left=count_taken,
     ),
     Row(
