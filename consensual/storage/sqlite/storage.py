@@ -109,18 +109,18 @@ Jobs = SimpleQueue[Job | None]
 class SQLiteStorage:
     """Keeps a node's data in a file, so that it survives restarts and power cuts.
 
-    path: the path of the file. The first `load` creates the file; its directory must exist. While a
-        node uses the file, and after the node was killed, there is also a write-ahead log,
-        `<path>-wal`. The two belong together: copy, move and keep both. If the path is a symbolic
-        link, the log is next to its target, as `<target>-wal` (except on Windows).
+    path: the path of the file. The first `load` creates the file; its directory must exist. A
+        running node also has a write-ahead log, `<path>-wal`, which remains if the node is killed.
+        The two belong together: copy, move and keep both. If the path is a symbolic link, the log
+        is next to its target, as `<target>-wal` (except on Windows).
     inline_writes: perform small writes on the event loop's thread while the disk is fast. This
         saves a thread switch, but the benchmarks show no gain, so measure first. A stalled disk
         blocks the whole event loop until the write ends, so a leader loses its leadership. After
         one slow write, the storage returns to its own thread until the disk has been fast for 10 s.
         Has no effect while the event loop has several open storages.
 
-    If the files are removed while they are open, their data is written to the path again, and all
-    later writes fail.
+    If someone deletes the files while they are open, the storage saves their data to a new file at
+    the same path, and fails all later writes.
 
     Each write is one transaction and one sync. Writes run in a background thread, which `close`
     stops. The interpreter does not wait for this thread when it exits: writes that are complete by
