@@ -13,16 +13,16 @@ PROBLEM_TIME = 30.0
 
 _TEXTS: Mapping[Limit, tuple[str, str]] = {
     'requests': (
-        'requests because other requests are using all the memory reserved for them',
+        'is refusing requests because other requests are using all the memory reserved for them',
         'Send fewer large requests at a time, or give the node more memory.',
     ),
     'responses': (
-        'large reads, or disconnects clients, because too many responses are unread',
+        'is refusing large reads or disconnecting clients because too many responses are unread',
         'Read large results in pages, and check for clients that are hanging.',
     ),
-    'calls': ('calls because too many are open', 'Make fewer calls at a time.'),
+    'calls': ('is refusing calls because too many are in progress', 'Make fewer calls at a time.'),
     'connections': (
-        'clients because too many are connected',
+        'is refusing clients because too many are connected',
         "Share connections, or raise the node's limit on open files (ulimit -n).",
     ),
 }
@@ -50,4 +50,4 @@ class Refusals:
         for limit, (what, advice) in _TEXTS.items():
             yield raft.Gauge(f'refused_{limit}_total', self._counts[limit])
             if self._clock() - self._latest[limit] < PROBLEM_TIME:
-                yield raft.Problem('refusals', f'{name} refuses {what}.', advice)
+                yield raft.Problem('refusals', f'{name} {what}.', advice)
