@@ -12,15 +12,16 @@ from consensual.raft.interfaces import Lease
 
 
 def end_lease_after(part: object, lease: Lease, report: Coroutine[Any, Any, None]) -> Task[None]:
-    """Start a final report, keep the lease until the report is done, and return its task.
+    """Run a coroutine in the background, and delay the release of a lease until it finishes.
 
-    During an outage, a lease's block is cancelled even though the lease may still be valid in the
-    cluster. Call this function once, inside that block. The block ends as usual, while the report
-    continues in the background.
+    Use this to report the outcome of work that was done under the lease. During an outage, the body
+    of `async with cluster.lease()` is cancelled, even though the cluster may still consider the
+    lease valid. Call this function once, inside that block. The block exits as usual, while the
+    report continues in the task that this function returns.
 
     part: the `self` of an `at_caller` method.
-    report: the work to finish. It must do nothing but send commands, so that it ends at the latest
-        when its `Cluster` or `Client` is closed.
+    report: the coroutine to run. It must only send commands, so that it is certain to end when its
+        `Cluster` or `Client` is closed.
     """
     if not isinstance(part, RemoteObject):
         report.close()
