@@ -17,7 +17,7 @@ async def test_replica_is_shown_and_is_no_peer_for_alerts() -> None:
         page = Page(voter.node)
         await until(lambda: page.roles() == {'a': 'leader', 'r': 'follower'})
         assert [it['membership'] for it in page.read()['members']] == ['voter', 'replica']
-        assert 'The cluster has 1 replica without a vote.' in page.events()
+        assert 'The cluster has 1 non-voting replica.' in page.events()
         await page.close()
         text = PrometheusCollector(voter.node).text().decode()
         assert 'consensual_replicas 1.0' in text
