@@ -158,7 +158,7 @@ FAULTS = [
     ),
     (sell, shop.StaleRead, r'a stale read: .* Attributes of a replicated object'),
     (sell, shop.LocalRead, r"a stale read: .* queries with consistency='local'"),
-    (print_lists, shop.NoToken, r"n2 still .* lock 'printer' .* must reject any token lower"),
+    (print_lists, shop.NoToken, r"n2 was still .* lock 'printer' .* must reject any token lower"),
     (follow_orders, shop.MissedChange, r"the board missed \['order 1'"),
     (find_order_of_set, shop.OrderOfSet, r'Does it use the order of a set\?'),
 ]
