@@ -88,7 +88,7 @@ def warn_if_different(context: decimal.Context) -> None:
     if _settings_of(decimal.getcontext()) != _settings_of(context):
         logger.warning(
             'commands and queries use the decimal context of the cluster (%d digits, %s), not the '
-            'context of this process. To use a different one, call decimal.localcontext() inside '
+            'context of this process. To use another one, call decimal.localcontext() inside '
             'them',
             context.prec,
             context.rounding,

@@ -212,7 +212,7 @@ async def test_cluster_forms_over_a_long_distance_with_the_heartbeat_that_the_lo
     async with running_relays(relays), killed_at_the_end(*processes, timeout=2 * TIMEOUT):
         await asyncio.gather(*(process.start(*peers) for process in processes))
         assert await processes[0].has_printed('--heartbeat ')
-        found = re.search(r'after 0.8\d* s,.*--heartbeat ([\d.]+)', ''.join(processes[0].log))
+        found = re.search(r'take 0.8\d* s .*--heartbeat ([\d.]+)', ''.join(processes[0].log))
         assert found is not None
         assert await asyncio.gather(*(process.terminate() for process in processes)) == [0, 0, 0]
         options = [*peers, '--heartbeat', found[1]]
