@@ -41,6 +41,15 @@ BACKSLASH_ADVICE = r"in a TOML file, write a path with / or in single quotes, as
 """Advice for a Windows path in double quotes: in `.\\new`, TOML reads `\\n` as a line break."""
 
 
+class ConfigError(Exception):
+    """The configuration is invalid. The message says why, and how to fix it."""
+
+
+def print_warning(text: str) -> None:
+    """Warn of a setting that is valid, but probably not what was meant."""
+    print(f'consensual: warning: {text}', file=sys.stderr)
+
+
 def read_text(path: Path) -> str:
     """Return the text of a file in UTF-8, or in UTF-16 with a byte order mark.
 

@@ -13,9 +13,9 @@ print(main(sys.argv[1:]), *sys.modules)
 
 
 @pytest.mark.parametrize('line', ['probe', 'status', 'kv get a'])
-def test_short_command_loads_neither_the_driver_nor_the_store(line):
+def test_short_command_loads_neither_the_core_nor_the_store(line):
     done = run_python('-c', LIST_MODULES, *line.split(), '--node', free_url())
     status, *modules = done.stdout.splitlines()[-1].split()
     assert status == '3', done.stderr
-    unneeded = {'consensual.raft.driver', 'consensual.machines.kv.machine', 'consensual.cli.serve'}
-    assert not unneeded & {*modules}
+    unneeded = 'raft.driver', 'raft.core.state', 'machines.kv.store', 'cli.serve', 'cli.config'
+    assert not {f'consensual.{name}' for name in unneeded} & {*modules}

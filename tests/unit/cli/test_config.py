@@ -7,17 +7,12 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from consensual.cli.config import (
-    Config,
-    ConfigError,
-    config_of,
-    duration,
-    node_url,
-    read_token,
-    read_tokens,
-)
+from consensual.cli.config import Config, config_of, duration
 from consensual.cli.serve.joining import FIRST_REMINDER, remind_while_unavailable
 from consensual.cli.serve.main import load_state_machine
+from consensual.cli.text_input import ConfigError
+from consensual.cli.tokens import read_token, read_tokens
+from consensual.cli.urls import node_url
 from consensual.machines import KeyValueStore, Lock
 from consensual.raft import Node, communication
 from consensual.tls import TLS

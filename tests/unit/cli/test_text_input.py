@@ -12,8 +12,10 @@ import pytest
 from yarl import URL
 
 from consensual.cli.admin import json_argument
-from consensual.cli.config import ConfigError, config_of, node_url, read_token
-from consensual.cli.text_input import path_argument
+from consensual.cli.config import config_of
+from consensual.cli.text_input import ConfigError, path_argument
+from consensual.cli.tokens import read_token
+from consensual.cli.urls import node_url
 from tests.support.pages import ROOT
 
 CONFIG = 'url = "http://127.0.0.1:1"\r\n# Daten für Köln\r\ndata-dir = "Köln"\r\n'

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from yarl import URL
 
 from consensual import Cluster
-from consensual.cli.config import Config, ConfigError, Secrets
+from consensual.cli.config import Config, Secrets
 from consensual.cli.serve.main import serve
+from consensual.cli.text_input import ConfigError
 from consensual.machines import Lock
 from consensual.raft.errors import StorageError
 from consensual.storage.backup import write_backup

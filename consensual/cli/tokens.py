@@ -1,0 +1,101 @@
+"""Reads the tokens of clients, operators and peers from files or the environment."""
+
+import os
+import re
+from pathlib import Path
+
+from consensual._host.logs import escape
+from consensual._net.limits import Tokens, list_tokens
+from consensual.cli.text_input import (
+    ConfigError,
+    advice_on,
+    find_foreign_syntax,
+    find_untyped,
+    print_warning,
+    read_text,
+)
+
+TOKEN_VARIABLE = 'CONSENSUAL_TOKEN'  # noqa: S105 - a name, not a token
+PEER_TOKEN_VARIABLE = 'CONSENSUAL_PEER_TOKEN'  # noqa: S105 - a name, not a token
+OPERATOR_TOKEN_VARIABLE = 'CONSENSUAL_OPERATOR_TOKEN'  # noqa: S105 - the name of a variable
+
+WRAPPED_LENGTHS = 64, 76
+"""The lengths at which `openssl` and `base64` wrap their lines."""
+
+TOKEN_LIMIT = 4096
+"""Maximum length of a token, in characters."""
+
+
+def read_token(path: Path | None, variable: str) -> str | None:
+    """Return the token to send: the first one of `read_tokens`, or None."""
+    return next(iter(list_tokens(read_tokens(path, variable), 'client')), None)
+
+
+def read_tokens(path: Path | None, variable: str) -> Tokens:
+    """Return the token in the file, or else in the environment variable; None without either.
+
+    While a token is replaced, there are two, each in a line.
+
+    Raises `ConfigError`. Its message never contains the token.
+    """
+    if path is not None:
+        source = str(path)
+        try:
+            text = read_text(path)
+        except OSError as error:
+            text = f'cannot read the token file {escape(source)}: {error.strerror}'
+            raise ConfigError(text) from error
+        except ValueError as error:
+            raise ConfigError(f'{path}: {error}') from error
+    else:
+        source = variable
+        text = os.environ.get(variable, '')
+        if not text.strip():  # an empty variable counts as not set, but an empty file is an error
+            return None
+    character = find_untyped(text.strip())
+    if character is not None:
+        line = text.count('\n', 0, text.index(character)) + 1
+        raise ConfigError(f'{source}, line {line}: the token contains {advice_on(character)}')
+    tokens = tuple(line.strip() for line in text.split('\n') if line.strip()) or ('',)
+    if len(tokens) > 2 or not all(re.fullmatch(rf'[!-~]{{1,{TOKEN_LIMIT}}}', it) for it in tokens):
+        for token in tokens:
+            if cause := find_foreign_syntax(token):
+                raise ConfigError(f'{source}: the token is accompanied by {cause}')
+        raise ConfigError(
+            f'{source}: a token must be 1 to {TOKEN_LIMIT} printable ASCII characters, without '
+            'spaces. During token rotation, you can put a second token on the next line'
+        )
+    _warn_of_quotes(tokens, source)
+    if len(tokens) == 1:
+        return tokens[0]
+    _reject_stray_line(tokens, source)
+    return tokens
+
+
+def _warn_of_quotes(tokens: tuple[str, ...], source: str) -> None:
+    """Unlike a shell, `docker run --env-file` keeps quotes. A cluster may rely on that."""
+    if any(re.fullmatch(r'".*"|\'.*\'', token) for token in tokens):
+        print_warning(
+            f'{escape(source)}: the quotes around the token are treated as part of it, so '
+            'everyone who uses the token must include them. To remove them in a running cluster, '
+            'rotate the token as described in the manual'
+        )
+
+
+def _reject_stray_line(tokens: tuple[str, ...], source: str) -> None:
+    """Raise `ConfigError` if one of two lines is not meant as a token."""
+    # Each of these mistakes would let anybody in who guesses a few characters.
+    if len(tokens[0]) in WRAPPED_LENGTHS and len(tokens[1]) in (4, 8, 12):
+        raise ConfigError(
+            f'{source}: this looks like a single base64 token that is wrapped over two lines, but '
+            'each line would be accepted as a separate token. Join the lines'
+        )
+    if any(token.startswith('#') for token in tokens):
+        raise ConfigError(
+            f'{source}: a line that begins with # would also be accepted as a token. Remove it'
+        )
+    if any(token.endswith(':') or token in ('EOF', 'EOT', 'END') for token in tokens):
+        raise ConfigError(
+            f'{source}: a line that ends in a colon, or is EOF, EOT or END, would also be '
+            'accepted as a token. Remove it'
+        )

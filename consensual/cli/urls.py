@@ -1,0 +1,44 @@
+"""Checks the URLs of nodes in options and files."""
+
+from yarl import URL
+
+from consensual.cli.text_input import as_argument, typed
+from consensual.raft.validation import address_of, hide_credentials
+
+
+def node_url(text: str) -> URL:
+    """Return the URL of a node: scheme, host and port, and nothing else. Raises `ValueError`."""
+    typed(text)
+    try:
+        url = URL(text)
+    except ValueError as error:  # its text does not name the URL, so add it
+        raise ValueError(hide_credentials(f'invalid node URL {text!r}: {error}')) from None
+    shown = hide_credentials(repr(text))
+    if url.scheme not in ('http', 'https') or not url.host or url.raw_path not in ('', '/'):
+        raise ValueError(f'invalid node URL {shown}: use http://HOST:PORT or https://HOST:PORT')
+    if url.user or url.password or url.query_string or url.fragment:
+        raise ValueError(
+            f'invalid node URL {shown}: use only http://HOST:PORT or https://HOST:PORT'
+        )
+    return url
+
+
+url_argument = as_argument(node_url)
+"""Return the URL of a node, like `node_url`. A type for argparse."""
+
+
+@as_argument
+def member_argument(text: str) -> URL:
+    """Return the URL of a member, which may be of any transport. A type for argparse.
+
+    Only the cluster knows its transport, so pass the result to `cluster_status.check_members`.
+    """
+    try:
+        address_of(typed(text))
+    except ValueError:
+        try:
+            return node_url(text)  # raises, with the advice for the built-in transport
+        except ValueError as error:
+            advice = '`consensual status --json` lists the URLs of the members'
+            raise ValueError(f'{error}. If you use a custom transport, {advice}') from None
+    return URL(text)
