@@ -2,11 +2,11 @@
 
 With 1 GiB, the shares are:
 
-    requests            256 MiB, in eight units; see `_net.budgets`
-    unread responses    128 MiB
-    the log              32 MiB until a snapshot is due
-    slow members        128 MiB of older entries, on a leader with a large state
-    the data            128 MiB in the key-value store, or 320 MiB in the queues of an object
+    256 MiB   requests in progress; `_net.budgets` divides this among the kinds of request
+    128 MiB   responses that clients have not read yet
+     32 MiB   new log entries; when the log has grown by this much, a snapshot is due
+    128 MiB   old log entries that a leader with a large state keeps for slow members
+    128 MiB   the quota of the key-value store; a replicated object gets 320 MiB instead
 
 The rest is for Python, and for the copies of the data that snapshots and the log need.
 """
@@ -52,8 +52,8 @@ STORE_RESERVE = 256 << 20
 STORE_DIVISOR = 4
 """The key-value store's quota is at most (memory - `STORE_RESERVE`) divided by this number.
 
-Besides the data, a node holds a log as large as its snapshot, in which binary values take more
-space.
+The divisor leaves room for the log, which can grow as large as the snapshot. The snapshot can be
+larger than the data, because binary values grow when they are encoded.
 """
 
 STORE_DIVISOR_IN_PROTOCOL_3 = 12

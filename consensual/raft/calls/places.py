@@ -108,8 +108,8 @@ class Siblings:
             self._condition_holder = None
         if self._queued:
             successor, turn = self._queued.popitem(last=False)
-            # Reserve the slot even for a cancelled successor, whose `leave` then wakes the next
-            # attempt.
+            # Hand over the slot even if the successor was just cancelled. A cancelled attempt still
+            # calls `leave`, which passes the slot on to the next attempt in the queue.
             self._placed.add(successor)
             if not turn.done() and not turn.get_loop().is_closed():
                 turn.set_result(None)

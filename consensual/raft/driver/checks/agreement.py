@@ -1,11 +1,13 @@
 """The log entries by which the voters agree on a snapshot; see `agreed_snapshots`.
 
-They are markers, which call no handler. With the voters a and b:
+`CAPTURE` and `DIGEST` are markers: entries that call no handler. Here, a and b are the voters:
 
-    41  @consensual.capture            each member captures the state after entry 40
-    42  put                            is not in that snapshot
-    43  @consensual.digest  40, a, X
-    44  @consensual.digest  40, b, X   all voters have the digest X: the members store their capture
+    41  @consensual.capture            each member captures its state as of entry 40
+    42  put                            an ordinary command, which the captures do not include
+    43  @consensual.digest  40, a, X   a reports that its capture has the digest X
+    44  @consensual.digest  40, b, X   b reports the same digest
+
+After entry 44, all voters agree, so the members store their captures as snapshots.
 
 The outcome depends only on the log, so all members reach the same outcome, even in a replay.
 """
