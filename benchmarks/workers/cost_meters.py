@@ -79,9 +79,18 @@ def counting(figures: Figures, operations: int) -> Iterator[None]:
     instructions = defaultdict[int, int](int)
     starts = defaultdict[int, int](int)
 
-    def on_instruction(code: CodeType, _offset: int) -> None:
-        codes[id(code)] = code
-        instructions[id(code)] += 1
+    # The callback runs for every bytecode, so it updates the dicts only when the function changes.
+    current: CodeType | None = None
+    pending = 0
+
+    def on_instruction(code: CodeType | None, _offset: int) -> None:
+        nonlocal current, pending
+        if code is not current:
+            if current is not None:
+                codes[id(current)] = current
+                instructions[id(current)] += pending
+            current, pending = code, 0
+        pending += 1
 
     def on_start(code: CodeType, _offset: int) -> None:
         starts[id(code)] += 1
@@ -96,6 +105,7 @@ def counting(figures: Figures, operations: int) -> Iterator[None]:
         yield
     finally:
         monitoring.set_events(tool, 0)
+    on_instruction(None, 0)  # adds the pending bytecodes of the last function
     bytecodes = Counter[str]()
     calls = Counter[str]()
     for key, code in codes.items():
