@@ -11,7 +11,7 @@ from hypothesis import Phase, given, seed, settings
 
 from tests.integration.objects import transcripts
 from tests.integration.objects.drawn_cases import AWKWARD, LEAVES, ROOT, cases_of, drawing
-from tests.integration.releases.history import check_out
+from tests.integration.releases.history import package_of
 
 
 def transcribe(cases: list[Any], code: Path, folder: Path) -> Any:
@@ -30,7 +30,7 @@ def transcribe(cases: list[Any], code: Path, folder: Path) -> Any:
 
 
 def test_texts_and_schemas_are_those_of_release_3(tmp_path: Path) -> None:
-    release = check_out('4b12062a', tmp_path / 'code', 'consensual')
+    release = package_of('4b12062a')
     cases: list[Any] = [
         [annotation.format(name), [value.format(each)], [], protocol]
         for name, values in AWKWARD.items()
@@ -71,7 +71,7 @@ def test_texts_and_schemas_are_those_of_release_3(tmp_path: Path) -> None:
 
 
 def test_texts_and_schemas_are_those_of_release_4(tmp_path: Path) -> None:
-    release = check_out('cd2ade7b', tmp_path / 'code', 'consensual')
+    release = package_of('cd2ade7b')
     leaves = AWKWARD | {'IPv6Address': ["IPv6Address('::ffff:127.0.0.1')"]}
     cases: list[Any] = [[name, [each], [], 4] for name, values in leaves.items() for each in values]
 

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.integration.releases.history import ROOT, check_out
+from tests.integration.releases.history import ROOT, package_of
 
 Code = Mapping[str, str]
 """The environment of a process that uses the code of one release, and today's tests."""
@@ -21,9 +21,10 @@ def code_in(folder: Path) -> Code:
 PRESENT = code_in(ROOT)
 
 
-def code_of(commit: str, folder: Path) -> Code:
-    """Write the code of a commit to a folder. Skip the test if the repository does not have it."""
-    code = code_in(check_out(commit, folder, 'consensual'))
+def code_of(commit: str) -> Code:
+    """Return the environment for a commit. Skip the test if the repository does not have it."""
+    folder = package_of(commit)
+    code = code_in(folder)
     program = [sys.executable, '-c', 'import consensual; print(consensual.__file__)']
     found = subprocess.run(
         program, env=os.environ | code, capture_output=True, text=True, check=True

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 async def test_client_of_another_release_makes_all_calls(
     commit: str, is_client_old: bool, tmp_path: Path
 ) -> None:
-    old = code_of(commit, tmp_path / 'code')
+    old = code_of(commit)
     client_code, node_code = (old, PRESENT) if is_client_old else (PRESENT, old)
     store_url, shop_url = free_urls(2)
     store = Process(store_url, tmp_path / 'store', environment=node_code)
@@ -42,7 +42,7 @@ async def test_earlier_nodes_name_their_framing_to_a_later_program(
 ) -> None:
     """So that program can try again. Later nodes choose the framing that they know."""
     (url,) = free_urls(1)
-    node = Process(url, tmp_path / 'data', environment=code_of(commit, tmp_path / 'code'))
+    node = Process(url, tmp_path / 'data', environment=code_of(commit))
     headers = {'Connection': 'Upgrade', 'Upgrade': 'consensual/2, consensual/1'}
     async with killed_at_the_end(node), aiohttp.ClientSession() as session:
         await node.start('--solo')

@@ -164,7 +164,7 @@ async def test_cluster_is_upgraded_node_by_node(
 
     After the upgrade, that is possible only if there was no protocol version to activate.
     """
-    previous = code_of(commit, tmp_path / 'code')
+    previous = code_of(commit)
     processes = [
         Process(url, tmp_path / f'{number}', environment=previous)
         for number, url in enumerate(free_urls(3))
@@ -190,7 +190,7 @@ async def test_cluster_is_upgraded_node_by_node(
 async def test_upgrade_names_only_the_member_with_an_earlier_release(tmp_path: Path) -> None:
     """The command asks that member, because releases up to 0.9 cannot report what they lack."""
     old_url, new_url = free_urls(2)
-    code = code_of(read_releases()[6]['commit'], tmp_path / 'code')
+    code = code_of(read_releases()[6]['commit'])
     old = Process(old_url, tmp_path / 'old', environment=code)
     new = Process(new_url, tmp_path / 'new', environment=PRESENT)
     upgrade = Program([sys.executable, '-m', 'consensual', 'upgrade', '--node', old_url])

@@ -50,7 +50,7 @@ async def kill_with_the_lock(program, cluster):
 
 
 async def test_clients_of_both_releases_take_turns_while_clients_and_the_leader_die(tmp_path):
-    codes = code_of(EARLIER, tmp_path / 'code'), PRESENT
+    codes = code_of(EARLIER), PRESENT
     command = [sys.executable, lock_client.__file__]
     steady, dying = ([Program(command, environment=code) for code in codes] for _ in range(2))
     turns = []

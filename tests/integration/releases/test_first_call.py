@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.releases.history import ROOT, check_out, run_with
+from tests.integration.releases.history import ROOT, package_of, run_with
 from tests.integration.releases.inventory import read_releases
 
 WITH_PEERS = [it['commit'] for number, it in read_releases().items() if number and 'commit' in it]
@@ -47,6 +47,6 @@ asyncio.run(main(Path(sys.argv[1])))
 
 @pytest.mark.parametrize('commit', WITH_PEERS)
 def test_node_and_cluster_apply_their_first_call(commit: str, tmp_path: Path) -> None:
-    earlier = check_out(commit, tmp_path / 'code', 'consensual')
+    earlier = package_of(commit)
     assert run_with(earlier, '-c', PROGRAM, tmp_path).split() == ['None', '1', '1']
     assert run_with(ROOT, '-c', PROGRAM, tmp_path).split() == ['None', '2', '2']

@@ -42,7 +42,7 @@ async def test_queue_of_release_4_is_converted(tmp_path):
         for job in state['jobs'].values():
             job['item'] = int(job['item'])
 
-    code = code_of(RELEASES[4]['commit'], tmp_path / 'code')
+    code = code_of(RELEASES[4]['commit'])
     command = [sys.executable, '-c', WRITE_QUEUE]
     await asyncio.to_thread(
         subprocess.run, command, cwd=tmp_path, env=os.environ | code, check=True, timeout=120

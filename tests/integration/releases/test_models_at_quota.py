@@ -19,7 +19,7 @@ from tests.system.pipeline.processes import compare_states
 async def test_old_and_new_nodes_keep_equal_states_at_the_quota(
     releases: str, tmp_path: Path
 ) -> None:
-    codes = {'old': code_of('3cee0f5d', tmp_path / 'code'), 'new': PRESENT}
+    codes = {'old': code_of('3cee0f5d'), 'new': PRESENT}
     names = releases.split()
     urls = free_urls(len(names))
     flags = '--state-machine', f'{orders.__name__}:Shop', '--quota', '1MB'

@@ -54,7 +54,7 @@ async def restart(node: Process, code: Code) -> None:
 async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(
     release: int, commit: str, tmp_path: Path
 ) -> None:
-    old = code_of(commit, tmp_path / 'code')
+    old = code_of(commit)
     urls = free_urls(3)
     nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=NODE_FLAGS) for it in urls]
     first, second, third = nodes

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from consensual.raft import RELEASE
-from tests.integration.releases.history import ROOT, check_out, run_with
+from tests.integration.releases.history import ROOT, package_of, run_with
 from tests.integration.releases.inventory import read_releases
 
 PROGRAM = """
@@ -56,7 +56,7 @@ def test_earlier_release_opens_the_files_until_a_later_protocol_is_activated(
     def run(code: Path, *steps: str) -> str:
         return run_with(code, '-c', PROGRAM, tmp_path / 'data', *steps).strip()
 
-    old = check_out(commit, tmp_path / 'code', 'consensual')
+    old = package_of(commit)
     assert [run(old), run(ROOT), run(old)] == [f'{n} consensual {protocol}' for n in (1, 2, 3)]
     assert run(ROOT, 'upgrade', 'take_agreed_snapshot') == f'4 consensual {RELEASE}'
     if protocol == RELEASE:
