@@ -3,6 +3,7 @@
 A separate pytest process runs the file `TESTS` once. The tests of this module check its results.
 """
 
+from importlib.util import find_spec
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -440,9 +441,10 @@ def test_correct_machines_pass_and_other_processes_start_only_on_request(
     assert (processes != '0 processes') == is_asked
 
 
+# Importing setuptools fails on Python 3.11 once an earlier test has imported pip.
+@pytest.mark.skipif(find_spec('setuptools') is None, reason='setuptools is not installed')
 def test_package_metadata_registers_the_plugin(tmp_path: Path) -> None:
     """With this entry point, pytest loads the plugin without configuration."""
-    pytest.importorskip('setuptools')
     done = run_python('setup.py', '--quiet', 'egg_info', '--egg-base', tmp_path)
     assert done.returncode == 0, done.stderr
     entry_points = next(tmp_path.glob('*.egg-info/entry_points.txt')).read_text(encoding='utf-8')
