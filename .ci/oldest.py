@@ -52,7 +52,8 @@ def main() -> int:
     for name, tests in STEPS.items():
         text = (ROOT / name).read_text(encoding='utf-8')
         oldest = [f'{name}=={version}' for name, version in re.findall(r'([\w-]+)>=([\d.]+)', text)]
-        install_packages(FOLDER, *tools, *oldest)
+        # The tests import only some of the files, so compiling all of them would waste time.
+        install_packages(FOLDER, '--no-compile', *tools, *oldest)
         print('== tests with', *oldest, flush=True)
         options = '-m', 'not long and not (unit and more)', *in_parallel(spare=1)
         pytest = [python_of(FOLDER), *PYTEST, *options, *tests]
