@@ -27,7 +27,7 @@ from tests.integration.processes.cluster import (
 from tests.integration.processes.later_release import later_release
 from tests.integration.processes.program import Program, killed_at_the_end
 from tests.integration.processes.releases import PRESENT, Code, code_of
-from tests.integration.releases.inventory import read_releases
+from tests.integration.releases.inventory import is_in_ci, read_releases
 
 pytestmark = pytest.mark.asyncio
 
@@ -45,7 +45,10 @@ PROTOCOLS = {it.get('commit'): it['protocol'] for it in read_releases().values()
 LEADER_FIRST, LEADER_LAST = (0, 1, 2), (2, 1, 0)
 """Orders of upgrades. Node 0 is the leader at first."""
 
-IN_CI = {(EARLIER[-1], LEADER_LAST), *((commit, LEADER_FIRST) for commit in EARLIER)}
+IN_CI = {
+    (EARLIER[-1], LEADER_LAST),
+    *((commit, LEADER_FIRST) for commit in filter(is_in_ci, EARLIER)),
+}
 """The upgrades that CI tries. `--long` tries every order for every release."""
 
 
