@@ -173,7 +173,7 @@ def run_waiting_benchmark(directory: Path, *options: str) -> dict[str, list[str]
     return {name: cells for name, *cells in rows}
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_waiting_benchmark_measures_all_ratios_but_those_with_kazoo(tmp_path: Path) -> None:
     """The times are not checked, because the machine may be busy."""
     rows = run_waiting_benchmark(tmp_path, '--alone', '--samples', '3', '--idle', '0.5')

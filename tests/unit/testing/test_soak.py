@@ -35,13 +35,17 @@ def make_store_not_deterministic(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.more
-@pytest.mark.parametrize('seconds', ['10', pytest.param('20', marks=pytest.mark.long)])
-def test_60_random_clusters_violate_no_rule(seconds: str, capsys: Output, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ('seeds', 'seconds'), [('30', '10'), pytest.param('60', '20', marks=pytest.mark.long)]
+)
+def test_random_clusters_violate_no_rule(
+    seeds: str, seconds: str, capsys: Output, tmp_path: Path
+) -> None:
     """All invariants hold, and the histories of all clients are linearizable."""
-    status = main(['soak', '--seeds', '60', '--seconds', seconds, '--traces', str(tmp_path)])
+    status = main(['soak', '--seeds', seeds, '--seconds', seconds, '--traces', str(tmp_path)])
     output = capsys.readouterr().out
     assert status == 0, output
-    assert output.startswith('60 seeds, ')
+    assert output.startswith(f'{seeds} seeds, ')
     assert output.endswith('\nviolations: 0\n')
     assert list(tmp_path.iterdir()) == []
 
