@@ -1,9 +1,12 @@
 """`concurrency`, the cost of many schedules, and their table."""
 
+from itertools import pairwise
+
 import pytest
 
 from consensual import Metric, Table
 from consensual.collections import JobStatus, Retry
+from consensual.testing import LinkConditions
 from tests.support.work import count_calls
 from tests.unit.collections.cron.sites import at, open_site
 from tests.unit.collections.cron.tenants import Database
@@ -102,3 +105,48 @@ def test_shortened_table_says_so_and_starts_with_failed_and_paused_schedules(sit
     [failure] = tables(site)['Failed jobs']
     assert (failure['key'], failure['error']) == ('backup', 'OSError: full')
     assert [it.value for it in site.measure(Metric) if it.name == 'cron_paused_schedules'] == [1]
+
+
+@pytest.mark.more
+def test_scheduler_sends_at_most_200_writes_at_a_time():
+    def find_largest_burst(seconds):
+        """A round trip takes longer than a step, so a step sees only one batch."""
+        revisions = [site.cron.revision]
+        for _ in range(seconds * 10):
+            site.simulation.run(0.1)
+            revisions.append(site.cron.revision)
+        return max(later - earlier for earlier, later in pairwise(revisions))
+
+    with open_site(is_watched=False) as site:
+        database = Database()
+        site.start('a', database.load, concurrency=1, ttl=300)
+        site.simulation.network.disturb(LinkConditions(delay=0.1))
+        database.rows = [site.schedule(f'job {number}') for number in range(450)]
+        assert (find_largest_burst(8), len(site.cron.entries)) == (200, 450)
+        database.rows = []
+        site.simulation.run(50)
+        assert (find_largest_burst(20), len(site.cron.entries)) == (200, 0)
+
+
+@pytest.mark.more
+def test_list_can_change_between_two_batches_of_writes():
+    with open_site(is_watched=False) as site:
+        database = Database()
+        site.start('a', database.load, concurrency=1, ttl=300)
+        site.simulation.network.disturb(LinkConditions(delay=1.5))
+        rows = database.rows = [site.schedule(f'job {number}') for number in range(700)]
+        site.simulation.run(5)
+        database.rows = [rows[0], rows[-1], site.schedule('new')]
+        site.simulation.run(40)
+        owned = [name for name, entry in site.cron.entries.items() if entry.owner]
+        assert sorted(owned) == ['job 0', 'job 699', 'new']
+        assert 'job 698' not in site.cron.entries
+
+
+@pytest.mark.more
+def test_last_of_many_idle_schedules_runs_on_time():
+    with open_site(is_watched=False) as site:
+        idle = [site.schedule(f'idle {number}', '@yearly') for number in range(1100)]
+        site.start('a', *idle, site.schedule(), concurrency=1)
+        site.visit(at(4, 8, 59, 58), seconds=2.1)
+        assert site.runs == [('job', at(4, 9), 1)]
