@@ -89,7 +89,8 @@ class Agreement:
             self.fail(
                 f'the states of {differing[0]} and {voter.id} differ. Either a command was edited '
                 'without a flag in `changes`, a command is not deterministic, or a method changes '
-                'the state without `@command`. For advice, run: consensual verify'
+                'the state without `@command`, as reading d[key] from a defaultdict does. For '
+                'advice, run: consensual verify'
             )
         elif not self.awaited:
             self.digest = answer.digest
