@@ -238,3 +238,12 @@ def test_directory_is_called_a_directory_once(capsys: Output) -> None:
 def test_help_says_how_to_restore(capsys: Output) -> None:
     assert run('--help') == 0
     assert '--restore' in capsys.readouterr().out
+
+
+@pytest.mark.parametrize('option', ['--peers', '--join'])
+@pytest.mark.parametrize('comma', [',', ', '])
+def test_urls_with_commas_are_accepted_with_spaces(option: str, comma: str, capsys: Output) -> None:
+    line = f'{SERVE} file {option} http://127.0.0.1:PORT{comma}{free_url()}'
+    assert 'separate the URLs with spaces' in run_line(line, capsys)[1]
+    # The next check is that of the data directory, which keeps the node from starting.
+    assert 'for data-dir' in run_line(line.replace(',', ' '), capsys)[1]
