@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from consensual import raft
+from consensual._host.logs import SafeLogger
 from consensual._host.threads import own_threads
 from consensual._net.route_limits import reserve_backup
 from consensual.etcd.errors import UNKNOWN, EtcdError
@@ -66,7 +67,9 @@ class BackupFiles:
     def _handle_end(self, task: 'Task[tuple[bytes, bytes]]') -> None:
         self._making = None
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._node.logger.warning('cannot make a backup for a client of etcd: %s', error)
+            SafeLogger(self._node.logger).warning(
+                'cannot make a backup for a client of etcd: %s', error
+            )
 
 
 def _file_of(backup: Stored) -> tuple[bytes, bytes]:

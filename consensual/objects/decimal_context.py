@@ -11,7 +11,6 @@ command uses depends on the protocol version of its log entry:
 """
 
 import decimal
-import logging
 from collections.abc import Callable
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
@@ -19,9 +18,10 @@ from typing import Any
 
 from msgspec import Struct, json
 
+from consensual._host.logs import get_logger
 from consensual.raft.handlers import HandlerCall, current_handler
 
-logger = logging.getLogger('consensual')
+logger = get_logger()
 
 _probe = Context()
 _probe.run(decimal.getcontext)

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
+from consensual._host.logs import SafeLogger
 from consensual._host.memory_plan import MemoryPlan
 from consensual.raft.errors import ConsensualError
 
@@ -73,7 +74,7 @@ class QuotaKeeper:
                 try:
                     await self._update()
                 except ConsensualError as error:
-                    self._node.logger.debug('the quota is not set yet: %s', error)
+                    SafeLogger(self._node.logger).debug('the quota is not set yet: %s', error)
                     pause = RETRY_DELAY
                 with suppress(TimeoutError):
                     async with asyncio.timeout(pause):

@@ -9,6 +9,7 @@ from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING
 
+from consensual._host.logs import SafeLogger
 from consensual.raft.errors import ConsensualError, SnapshotUnsupported
 from consensual.raft.validation import is_among
 
@@ -52,7 +53,11 @@ async def verify_regularly(node: 'Node', interval: float | None) -> None:
             await node.operations.verify(only_small=only_small)
         except SnapshotUnsupported as error:
             if interval is not None:  # the user expects a comparison
-                node.logger.warning('the states of the members cannot be compared: %s', error)
+                SafeLogger(node.logger).warning(
+                    'the states of the members cannot be compared: %s', error
+                )
             return
         except ConsensualError as error:
-            node.logger.warning('the states of the members were not compared: %s', error)
+            SafeLogger(node.logger).warning(
+                'the states of the members were not compared: %s', error
+            )

@@ -1,7 +1,6 @@
 """Keeps a large snapshot in a temporary file while it is captured or received, and reads it."""
 
 import errno
-import logging
 from collections.abc import Iterable
 from io import SEEK_CUR, SEEK_END, SEEK_SET, BufferedReader, BytesIO, RawIOBase
 from pathlib import Path
@@ -13,6 +12,7 @@ from weakref import finalize
 from zlib import crc32
 
 from consensual._host.forked_job import Capture
+from consensual._host.logs import get_logger
 from consensual.raft.core.snapshot_data import (
     CHUNK_SIZE,
     STREAMED_SIZE,
@@ -76,7 +76,7 @@ class Spool:
                     self._write_chunk(self._directory)
             except OSError as error:
                 self._has_room = False
-                logging.getLogger('consensual').warning(
+                get_logger().warning(
                     'keeping a snapshot in memory, because a temporary copy cannot be written to '
                     '%s: %s',
                     self._directory,

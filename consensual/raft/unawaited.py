@@ -4,17 +4,17 @@ Its coroutine would be dropped, or taken for a true value. Nothing here may be u
 is applied: nodes of earlier releases apply it without these checks, and must get the same state.
 """
 
-import logging
 from collections.abc import Iterable
 from inspect import iscoroutinefunction
 from types import CoroutineType
 from typing import TypeVar
 
+from consensual._host.logs import get_logger
 from consensual.raft.errors import InvalidParameters
 
 Result = TypeVar('Result')
 
-logger = logging.getLogger('consensual')
+logger = get_logger()
 
 
 def refuse_coroutine(result: Result, function: str) -> Result:
