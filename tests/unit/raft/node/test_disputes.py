@@ -1,0 +1,163 @@
+"""A leader on which a command raised reports that, if the command succeeded on other nodes."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from consensual.raft import MessageKind, Node
+from consensual.raft.driver.checks.divergence import INTERVAL
+from tests.support.cluster import Cluster, cut, join
+from tests.support.marks import in_virtual_time
+
+pytestmark = in_virtual_time
+
+ROUND = 3 * INTERVAL
+"""Seconds in which the leader records a failure, and all disputes of it are sent."""
+
+
+class Files:
+    """Raises for the names in `bad`. With `is_harmless`, it stores them first."""
+
+    def __init__(self, bad: str = '', *, is_harmless: bool = False) -> None:
+        self.names: list[str] = []
+        self.bad = bad
+        self.is_harmless = is_harmless
+        self.processors = {'write': self.write}
+
+    def write(self, name: str) -> None:
+        if self.is_harmless or name not in self.bad:
+            self.names.append(name)
+        if name in self.bad:
+            raise FileNotFoundError('a secret')
+
+    def reset(self) -> None:
+        self.names = []
+
+
+class SnapshottedFiles(Files):
+    def snapshot(self) -> list[str]:
+        return self.names
+
+    def restore(self, value: list[str]) -> None:
+        self.names = value
+
+
+@asynccontextmanager
+async def cluster_of(*machines: Files) -> AsyncIterator[Cluster]:
+    """Yield a cluster whose leader, `a`, has the first machine."""
+    names = 'abc'[: len(machines)]
+    async with Cluster('', heartbeat=0.25) as cluster:
+        for name, machine in zip(names, machines, strict=True):
+            cluster.make(name, state_machine=machine)
+        await join(cluster, names)
+        yield cluster
+
+
+async def write(cluster: Cluster, names: str) -> None:
+    for name in names:
+        await cluster['b'].enqueue('write', name)
+    await asyncio.sleep(ROUND)
+
+
+def warnings_in(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [text for text in caplog.messages if 'on a, but succeeded on' in text]
+
+
+def kinds_of_problems(node: Node) -> list[str]:
+    return [problem.kind for problem in node.problems()]
+
+
+async def test_leader_names_command_index_and_class_once_and_keeps_serving(caplog):
+    async with cluster_of(Files('xz'), Files('z'), Files('z')) as cluster:
+        await cluster['b'].execute('write', 'x')
+        index = cluster['b'].status.applied_index
+        await write(cluster, 'z')  # all nodes refuse this one
+        await write(cluster, 'x')
+        (warning,) = warnings_in(caplog)
+        (problem,) = cluster['a'].problems()
+        for text in warning, str(problem):
+            assert f"'write' at index {index} raised FileNotFoundError on a" in text
+            assert 'secret' not in text
+        assert [kinds_of_problems(cluster[name]) for name in 'abc'] == [['state'], [], []]
+        await cluster['a'].execute('write', 'y')
+        assert (cluster['a'].status.role, cluster['a'].status.obstacles) == ('leader', ())
+
+
+async def test_restart_brings_the_effect_back_and_accepting_ends_the_problem():
+    async with cluster_of(Files('x'), Files(), Files()) as cluster:
+        await write(cluster, 'xy')
+        assert kinds_of_problems(cluster['a']) == ['state']
+        await cluster['a'].stop()
+        await cluster.recover('a', state_machine=(repaired := Files())).ensure_linearizable()
+        await cluster['a'].operations.accept_state()
+        await asyncio.sleep(ROUND)
+        assert (repaired.names, cluster['a'].problems()) == (['x', 'y'], [])
+
+
+async def test_accepted_failure_stays_accepted_but_a_new_one_is_a_problem():
+    async with cluster_of(Files('x'), Files(), Files()) as cluster:
+        await cluster['b'].execute('write', 'x')
+        await cluster.until(cluster['a'].problems)
+        await cluster['a'].operations.accept_state()
+        await asyncio.sleep(ROUND)
+        assert cluster['a'].problems() == []
+        await write(cluster, 'x')
+        assert kinds_of_problems(cluster['a']) == ['state']
+
+
+async def test_lost_dispute_is_repeated_but_not_for_ever():
+    async with cluster_of(Files('x'), Files(), Files()) as cluster:
+        sent = cluster.network.sent
+        links = [(name, 'a', MessageKind.GET_REPORT) for name in 'bc']
+        cluster.network.add(cut, receiver='a', kinds=[MessageKind.GET_REPORT])
+        await cluster['b'].execute('write', 'x')
+        sent.clear()
+        await cluster.until(lambda: all(sent[link] for link in links))
+        cluster.network.heal()
+        await asyncio.sleep(ROUND)
+        assert kinds_of_problems(cluster['a']) == ['state']
+        sent.clear()
+        await asyncio.sleep(ROUND)
+        assert not any(sent[link] for link in links)
+
+
+async def test_leader_that_stops_for_its_state_has_named_the_cause(caplog):
+    async with cluster_of(*map(SnapshottedFiles, ['x', '', ''])) as cluster:
+        await write(cluster, 'x')
+        assert 'differs' in cluster['a'].status.failure
+        assert len(warnings_in(caplog)) == 1
+
+
+async def test_exception_that_leaves_equal_states_is_only_a_warning(caplog):
+    machines = [SnapshottedFiles(bad, is_harmless=True) for bad in ('x', '', '')]
+    async with cluster_of(*machines) as cluster:
+        await write(cluster, 'x')
+        await cluster['a'].operations.take_snapshot()
+        assert (len(warnings_in(caplog)), cluster['a'].problems()) == (1, [])
+
+
+@pytest.mark.parametrize(
+    'bad', [('x', ''), ('x', 'x', ''), ('xy', 'x', 'y')], ids=['tie', 'lenient', 'other index']
+)
+async def test_dispute_without_a_majority_is_only_a_warning(bad, caplog):
+    async with cluster_of(*map(Files, bad)) as cluster:
+        await write(cluster, 'xy')
+        assert (len(warnings_in(caplog)), cluster['a'].problems()) == (1, [])
+
+
+async def test_command_that_all_nodes_refuse_is_not_disputed(caplog):
+    async with cluster_of(*map(Files, 'xxx')) as cluster:
+        await write(cluster, 'xyx')
+        assert not cluster.network.sent['b', 'a', MessageKind.GET_REPORT]
+        assert (warnings_in(caplog), cluster['a'].problems()) == ([], [])
+
+
+async def test_success_in_a_replay_disputes_nothing(caplog):
+    async with cluster_of(*map(Files, 'xxx')) as cluster:
+        await write(cluster, 'x')
+        await cluster['b'].stop()
+        await cluster.recover('b', state_machine=Files()).start()
+        await asyncio.sleep(ROUND)
+        assert (warnings_in(caplog), kinds_of_problems(cluster['b'])) == ([], ['replay'])
