@@ -13,7 +13,7 @@ from consensual import ClusterError, LeaseLost, LockLost, command, query, with_t
 from consensual.collections import Barrier, Cron, Group, Queue, Retry, Schedule, Semaphore
 
 TTL = 10.0
-"""The default `ttl`, which all calls use."""
+"""The default `ttl`, which the calls use unless a fault needs a longer one."""
 
 
 @dataclass
@@ -24,12 +24,14 @@ class Caller:
     name: the name of the row, for its lock or key.
     part: the row's own part of the replicated object, or the proxy for it.
     has_store: the nodes run the key-value store.
+    ttl: for each call that holds something.
     """
 
     handle: Any
     name: str
     part: Any
     has_store: bool
+    ttl: float
 
 
 async def nothing(*_):
@@ -108,15 +110,15 @@ async def until_run(start, body=nothing):
 
 
 def lock(at, body=nothing, timeout=None):
-    return inside(at.handle.lock(at.name, timeout=timeout), body)
+    return inside(at.handle.lock(at.name, timeout=timeout, ttl=at.ttl), body)
 
 
 def run_once(at, body=nothing):
-    return at.handle.run_exclusively(at.name, lambda _: body())
+    return at.handle.run_exclusively(at.name, lambda _: body(), ttl=at.ttl)
 
 
 def run_periodically(at, body=nothing):
-    return until_run(partial(at.handle.run_exclusively, at.name, every=1), body)
+    return until_run(partial(at.handle.run_exclusively, at.name, every=1, ttl=at.ttl), body)
 
 
 async def find_lock_keys(at):
@@ -176,7 +178,9 @@ async def put_and_wait(at, _=None):
 
 def run_schedule(at, body=nothing):
     retry = Retry(delay=0.1)  # a schedule has one run at a time, so the survivor needs that one
-    return until_run(lambda job: at.part.run(Schedule('job', '@yearly', job, retry=retry)), body)
+    return until_run(
+        lambda job: at.part.run(Schedule('job', '@yearly', job, retry=retry), ttl=at.ttl), body
+    )
 
 
 async def add_and_trigger(at):
@@ -251,13 +255,13 @@ CALLS = [
     ),
     Row(
         'lease',
-        lambda at, body: inside(at.handle.lease(), body),
+        lambda at, body: inside(at.handle.lease(ttl=at.ttl), body),
         lambda at: soon(inside(at.handle.lease())),
         errors=(LeaseLost,),
     ),
     Row(
         'Semaphore.acquire',
-        lambda at, body: inside(at.part.acquire(), body),
+        lambda at, body: inside(at.part.acquire(ttl=at.ttl), body),
         lambda at: inside(at.part.acquire(timeout=0)),
         part=lambda: Semaphore(1),
         errors=(LeaseLost,),
@@ -265,7 +269,7 @@ CALLS = [
     ),
     Row(
         'Group.join',
-        lambda at, body: inside(at.part.join('member', 1), body),
+        lambda at, body: inside(at.part.join('member', 1, ttl=at.ttl), body),
         lambda at: inside(at.part.join('member', 1, timeout=0)),
         part=Group[int],
         errors=(LeaseLost,),
@@ -273,7 +277,7 @@ CALLS = [
     ),
     Row(
         'Barrier.wait',
-        lambda at, _: at.part.wait(),
+        lambda at, _: at.part.wait(ttl=at.ttl),
         lambda at: asyncio.gather(*(at.part.wait(timeout=1) for _ in range(3))),
         part=lambda: Barrier(3),
         errors=(LeaseLost,),
@@ -282,7 +286,7 @@ CALLS = [
     ),
     Row(
         'Queue.work',
-        lambda at, body: until_run(at.part.work, body),
+        lambda at, body: until_run(partial(at.part.work, ttl=at.ttl), body),
         put_and_work,
         part=Queue[int],
         before=put,
@@ -291,7 +295,7 @@ CALLS = [
     ),
     Row(
         'Queue.take',
-        lambda at, body: inside(at.part.take(), body),
+        lambda at, body: inside(at.part.take(ttl=at.ttl), body),
         put_and_take,
         part=Queue[int],
         errors=(LeaseLost,),

@@ -25,6 +25,7 @@ from tests.unit.simulation.resuming.iterators import ITERATORS, Reader, draw_pat
 
 HEARTBEAT = 0.3
 SOON = TTL + 6  # with this heartbeat, an election takes up to 3 s
+LONG_TTL = 600.0  # outlasts the scene, so that no expiry can stand in for a release
 CLEANUP_TIME = 2  # seconds; far less than a long poll would stay on its node
 VOTERS = ['n1', 'n2', 'n3']
 
@@ -67,6 +68,7 @@ class Scene:
         self.calls = []
         self.gates = []
         self.is_over = False
+        self.ttl = TTL
 
     def _offers(self, row):
         if row.needs_store:
@@ -90,7 +92,7 @@ class Scene:
         handle = process if is_client else process.cluster
 
         async def run():
-            at = Caller(handle, row.name, part, self.machine is KeyValueStore)
+            at = Caller(handle, row.name, part, self.machine is KeyValueStore, self.ttl)
             return await function(at, *arguments)
 
         return process.spawn(row.name, run())
@@ -231,6 +233,24 @@ def cut_off_caller(scene):
     scene.simulation.heal()
 
 
+def release_without_majority(scene):
+    scene.ttl = LONG_TTL
+    scene.set_up()
+    scene.begin(scene.survivor, scene.survivor)
+    scene.end_bodies()
+    _stop_majority(scene, 20)
+
+
+def release_while_cut_off(scene):
+    scene.ttl = LONG_TTL
+    scene.set_up()
+    scene.begin(scene.other, scene.survivor)
+    scene.end_bodies()
+    scene.simulation.isolate(scene.other.name)
+    scene.simulation.run(20)
+    scene.simulation.heal()
+
+
 def start_early(scene):
     first, *others = scene.simulation.start_peers(VOTERS)
     away = others if scene.backend == 'Cluster' else [first, *others]
@@ -317,6 +337,8 @@ FAULTS = {
     'outage of 60 s': partial(lose_majority, seconds=60),
     'outage of 20 min': partial(lose_majority, seconds=1200),
     'cut off for 60 s': cut_off_caller,
+    'outage during the release': release_without_majority,
+    'cut off during the release': release_while_cut_off,
     'started 2 min before the cluster': start_early,
     'leader changes': change_leader,
     'cancelled again and again': partial(cancel_repeatedly, outage=0),

@@ -6,7 +6,12 @@ import pytest
 
 from tests.unit.simulation.resuming.scene import BACKENDS, FAULTS, find_failures
 
-IN_CI = 'killed while it holds', 'killed while it waits', 'outage of 60 s'
+IN_CI = (
+    'killed while it holds',
+    'killed while it waits',
+    'outage of 60 s',
+    'cut off during the release',
+)
 
 
 def cell(seed, backend, fault):
