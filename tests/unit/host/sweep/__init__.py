@@ -1,0 +1,1 @@
+"""Runs fixed scenarios many times, each time with one cancellation or one failing part."""
