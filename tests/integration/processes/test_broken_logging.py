@@ -46,7 +46,7 @@ async def test_all_continue_through_two_failovers(tmp_path, caplog, capsys, monk
                 await leader.kill()
                 await until(lambda old=leader: max(nodes, key=term_led_by) is not old)
                 await leader.start()
-                await queue.wait(await with_timeout(queue, 60).put(item))
+                await queue.wait(await with_timeout(queue.put, 60)(item))
             with pytest.raises(TimeoutError):
                 async with client.lock('x', timeout=0):
                     pass

@@ -73,7 +73,7 @@ def test_wrong_format_string_is_a_lost_message_under_pytest(capsys):
 def test_record_names_the_function_that_logs(wrap, caplog):
     def work(logger):
         logger.warning('one')
-        logger.exception('two')
+        logger.error('two')
         logger.log(logging.ERROR, 'three')
 
     work(SafeLogger(wrap(logging.getLogger(__name__))))
