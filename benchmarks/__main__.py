@@ -19,6 +19,7 @@ from benchmarks import (
     replicas,
     simulator,
     size,
+    transport,
     waiting,
 )
 
@@ -36,6 +37,7 @@ BENCHMARKS = {
     'replicas': replicas,
     'simulator': simulator,
     'size': size,
+    'transport': transport,
     'waiting': waiting,
 }
 

@@ -1,0 +1,171 @@
+"""`OneWayTransport` makes calls out of packets, whatever else arrives."""
+
+import asyncio
+import json
+import logging
+
+import pytest
+from yarl import URL
+
+from consensual.raft import Node, ReceiverUnavailable
+from tests.support.marks import in_virtual_time, seeds
+from tests.support.packets import A, B, Network, Wire, pack
+
+pytestmark = in_virtual_time
+
+
+@pytest.mark.parametrize('seed', seeds(quick=1, more=5, total=100))
+async def test_megabyte_arrives_within_a_second_at_five_per_cent_loss(seed):
+    async with Network(seed) as network:
+        a, b = await network.add(A), await network.add(B)
+        network.loss = 0.05
+        message = {'text': 'x' * 10**6, 'hang': True}
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(a.call(B, **message), 1)
+        assert b.node.arrived == [message]
+        assert sum(map(len, a.written)) < 1.2e6
+
+
+async def test_slow_link_gets_no_copies_of_pieces():
+    async with Network() as network:
+        a, _ = await network.add(A), await network.add(B)
+        network.delay = 1
+        await a.call(B, text='#' * 200_000, reply={})
+        assert b''.join(a.written).count(b'#') == 200_000
+
+
+async def test_packets_survive_a_channel_of_text_lines():
+    class Lines(Wire):
+        def deliver(self, data):
+            super().deliver(data.decode('ascii').strip() + '\r\n')
+
+    async with Network() as network:
+        a, _ = await network.add(A, Lines), await network.add(B, Lines)
+        text = ' ' * 5000 + '\n\x7f\0日\ud800'
+        assert await a.call(B, text=text) == {'text': text}
+        assert all(len(it) + 2 < 1400 and it.decode().isprintable() for it in a.written)
+
+
+async def test_failed_write_of_a_piece_does_not_fail_the_message():
+    class OftenFull(Wire):
+        async def write(self, url, data):
+            if self.network.random.random() < 0.2:
+                raise asyncio.QueueFull
+            await super().write(url, data)
+
+    async with Network() as network:
+        a, _ = await network.add(A, OftenFull), await network.add(B)
+        assert await a.call(B, text='x' * 100_000, reply={}) == {}
+
+
+async def test_silent_size_limit_is_named_and_the_advice_works(caplog):
+    class Narrow(Wire):
+        async def write(self, url, data):
+            if len(data) < 1000:
+                await super().write(url, data)
+
+    async with Network() as network:
+        a, _ = await network.add(A, Narrow), await network.add(B)
+        with pytest.raises(ReceiverUnavailable, match='packet_size'):
+            await a.call(B, text='x' * 5000)
+        assert 'packet_size' in caplog.text
+        await a.stop()
+        a.packet_size = 1000
+        await a.start()
+        assert await a.call(B, text='x' * 5000, reply={}) == {}
+
+
+@pytest.mark.more
+async def test_message_above_the_limit_is_refused():
+    async with Network() as network:
+        a = await network.add(A)
+        with pytest.raises(ReceiverUnavailable, match='too large'):
+            await a.call(B, text='x' * (24 << 20))
+        assert a.written == []
+
+
+async def test_reply_from_before_a_restart_is_ignored():
+    async with Network() as network:
+        a, _ = await network.add(A), await network.add(B)
+        network.delay = 1
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(a.call(B, run=1), 0.5)
+        await a.stop()
+        await a.start()
+        assert await a.call(B, run=2) == {'run': 2}
+
+
+@pytest.mark.parametrize('url', ['ws://127.0.0.1:80', 'test://a/', 'test://a/é x'])
+async def test_reply_is_written_to_the_url_of_the_caller(url):
+    async with Network() as network:
+        a, _ = await network.add(URL(url)), await network.add(B)
+        assert await a.call(B) == {}
+
+
+INVALID = {
+    'empty': b'',
+    'foreign': b'secret\n\x1b[2J',
+    'damaged': pack(b'[1,"c","test://b",{"secret":1}]').replace(b':1', b':2'),
+    'endless': pack(b'secret', b'n 0 ffffffff'),
+    'beyond the end': pack(b'secret', b'n 2 2'),
+    'deep': pack(b'[' * 50_000),
+    'no list': pack(b'"secret"'),
+    'unhashable id': pack(b'["reply",[],"test://b",{}]'),
+    'credentials': pack(b'[1,"c","test://a:secret@127.0.0.1",{}]'),
+    'port': pack(b'[1,"c","test://127.0.0.1:secret",{}]'),
+    'control character': pack(b'[1,"c","test://b\\u001b",{}]'),
+}
+
+
+@pytest.mark.parametrize('name', INVALID)
+async def test_invalid_packet_is_dropped_with_one_warning_a_minute(name, caplog):
+    async with Network() as network:
+        a = await network.add(A)
+        for _ in range(4):
+            a.deliver(INVALID[name])
+            await asyncio.sleep(25)
+        assert (a.node.arrived, a.written) == ([], [])
+    assert ['invalid packet' in text for text in caplog.messages] == [True, True]
+    assert 'secret' not in ''.join(caplog.messages)
+
+
+async def test_warnings_go_to_the_logger_of_the_node(caplog):
+    transport = Wire(Network())
+    node = Node.from_url(A, sender=transport, processors={}, logger=logging.getLogger('mine'))
+    async with transport.receiver_for(node):
+        transport.deliver(b'?')
+        await asyncio.sleep(1)
+    assert [record.name for record in caplog.records] == ['mine']
+
+
+async def test_error_of_a_peer_becomes_one_short_line():
+    class Rude(Wire):
+        async def write(self, url, data):
+            call = json.loads(data.split(b' ')[4])[1]
+            self.deliver(pack(json.dumps(['error', call, str(url), 'a\n\x1b' * 9999]).encode()))
+
+    async with Network() as network:
+        a = await network.add(A, Rude)
+        with pytest.raises(ReceiverUnavailable, match=r'\A[^\n\x1b]{100,3000}\Z'):
+            await a.call(B)
+
+
+async def test_unread_packets_are_limited(caplog):
+    async with Network() as network:
+        a, b = await network.add(A), await network.add(B)
+        for packet in [b'x' * (1 << 20)] * 40:
+            b.deliver(packet)
+        assert await a.call(B) == {}
+    assert 'too many unread packets' in caplog.text
+
+
+@pytest.mark.more
+@pytest.mark.parametrize(('key', 'expected'), [(b'hang', 63), (b'text', 70)])
+async def test_only_unanswered_requests_are_limited(key, expected):
+    packet = pack(b'[1,"c","test://b",{"reply":{},"%b":"%b"}]' % (key, b'x' * (1 << 20)))
+    async with Network() as network:
+        a = await network.add(A)
+        for _ in range(70):
+            a.deliver(packet)
+            await asyncio.sleep(0.1)
+        assert len(a.node.arrived) == expected
