@@ -1,0 +1,77 @@
+"""The example backend for `django.tasks`, with real Django, `consensual serve` and its worker.
+
+Django 6 needs Python 3.12, so CI runs this file in the step `newest` of `.ci/platforms.py`.
+"""
+
+import os
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from consensual.testing.free_ports import free_url
+from tests.integration.processes.cluster import Process
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.pages import ROOT
+
+pytest.importorskip('django', minversion='6')
+
+pytestmark = [
+    pytest.mark.asyncio,
+    pytest.mark.skipif(sys.platform == 'win32', reason='needs SIGTERM and fork'),
+]
+
+TIMEOUT = 180
+"""Seconds that a test may take on a busy machine."""
+
+
+@asynccontextmanager
+async def open_project(folder: Path) -> AsyncIterator[tuple[Program, Program]]:
+    """Start a node. Yield a worker, and a program that runs a scenario of `django_shop`."""
+    node = Process(free_url(), folder / 'data')
+    options = {'NODES': [str(node.url)], 'TIMEOUT': 60}
+    tasks = {'default': {'BACKEND': 'django_backend.Backend', 'OPTIONS': options}}
+    database = {'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'db', 'OPTIONS': {'timeout': 60}}
+    databases = {'default': database}
+    (folder / 'settings.py').write_text(f'TASKS = {tasks}\nDATABASES = {databases}', 'utf-8')
+    paths = ROOT, ROOT / 'examples' / 'frameworks', os.environ.get('PYTHONPATH', '')
+    variables = {
+        'DJANGO_SETTINGS_MODULE': 'settings',
+        'PYTHONPATH': os.pathsep.join(map(str, paths)),
+    }
+    code = 'from tests.system.frameworks.django_shop import main; main()'
+    worker = Program([sys.executable, '-m', 'django_backend'], folder=folder, environment=variables)
+    shop = Program([sys.executable, '-c', code], folder=folder, environment=variables)
+    async with killed_at_the_end(node, worker, shop, timeout=TIMEOUT):
+        await node.start('--solo', '--state-machine', 'consensual.collections:Queue')
+        yield worker, shop
+
+
+@pytest.mark.parametrize('scenario', ['result', 'failure', 'run_after', 'rollback', 'fork'])
+async def test_scenario_passes_and_sigterm_stops_the_worker(scenario: str, tmp_path: Path) -> None:
+    async with open_project(tmp_path) as (worker, shop):
+        await worker.start()
+        await shop.start(scenario)
+        assert await shop.ended() == 0
+        assert 'Traceback' not in ''.join(shop.log)
+        assert await worker.terminate() == 0
+
+
+async def test_task_with_the_higher_priority_runs_first(tmp_path: Path) -> None:
+    async with open_project(tmp_path) as (worker, shop):
+        await shop.start('priority')
+        assert await shop.has_printed('enqueued')
+        await worker.start()
+        assert await shop.ended() == 0
+
+
+async def test_task_of_a_killed_worker_runs_again(tmp_path: Path) -> None:
+    async with open_project(tmp_path) as (worker, shop):
+        await worker.start()
+        await shop.start('killed_worker')
+        assert await worker.has_printed('hanging as RUNNING')
+        await worker.kill()
+        await worker.start()
+        assert await shop.ended() == 0
