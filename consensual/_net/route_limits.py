@@ -92,19 +92,23 @@ class RouteLimits:
         yield raft.Gauge('waiting_requests', self.budgets.waiting)
         yield from self.refusals.check(name)
 
+    def has_room(self, size: int) -> bool:
+        """Return whether another response of `size` bytes fits within the limit."""
+        if self._total + self._counted(size) > self._limit:
+            self._measure()
+        return self._total + self._counted(size) <= self._limit
+
     def check_room(self, size: int) -> None:
         """Raise `Overloaded` if there is no room for `size` bytes. Up to `CHUNK_SIZE` always fit.
 
         Call this only if the request changed nothing, because the error tells the client to retry.
         """
-        if size > CHUNK_SIZE and self._total + self._counted(size) > self._limit:
-            self._measure()
-            if self._total + self._counted(size) > self._limit:
-                self.refusals.add('responses')
-                raise Overloaded(
-                    'too many responses from this node are waiting for clients to read them: retry '
-                    'later, request less data, or use another node'
-                )
+        if size > CHUNK_SIZE and not self.has_room(size):
+            self.refusals.add('responses')
+            raise Overloaded(
+                'too many responses from this node are waiting for clients to read them: retry '
+                'later, request less data, or use another node'
+            )
 
     @contextmanager
     def reserve(self, size: int) -> Iterator[None]:
