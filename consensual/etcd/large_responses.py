@@ -2,8 +2,13 @@
 
 Their fields refer to the records of the store, which never change. A thread converts and encodes a
 few records at a time. The result is a list of chunks, and each one is freed when it was sent.
+
+Responses that are too small for the thread, and plain gets, are encoded on the event loop.
+`EncodingThrottle` spreads that work over its iterations.
 """
 
+from asyncio import Future, get_running_loop
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import starmap
@@ -14,6 +19,49 @@ from msgspec.json import encode
 from consensual._net.route_limits import CHUNK_SIZE
 from consensual.etcd import responses
 from consensual.machines.kv.results import in_groups
+
+BYTES_PER_ITERATION = 1 << 20
+"""Bytes of responses that the event loop encodes before it lets other work run."""
+
+MAX_UNTHROTTLED_SIZE = 1 << 13
+"""Responses of up to this many bytes never wait behind larger ones in the `EncodingThrottle`."""
+
+
+class EncodingThrottle:
+    """Limits the responses that are encoded in one loop iteration to about `BYTES_PER_ITERATION`.
+
+    Concurrent reads share a read index, so they wake together. If each encoded a large value
+    immediately, the node would send no heartbeat until the last one had finished.
+    """
+
+    def __init__(self) -> None:
+        # If the allowance is used up, `_refill` is scheduled. Otherwise no read is waiting.
+        self._allowance = BYTES_PER_ITERATION
+        self._waiting: deque[tuple[Future[None], int]] = deque()
+
+    async def wait(self, size: int) -> None:
+        """Wait until a response of `size` bytes may be encoded."""
+        if size <= MAX_UNTHROTTLED_SIZE:
+            return
+        if self._allowance > 0:
+            self._spend(size)
+            return
+        future: Future[None] = get_running_loop().create_future()
+        self._waiting.append((future, size))
+        await future
+
+    def _spend(self, size: int) -> None:
+        self._allowance -= size
+        if self._allowance <= 0:
+            get_running_loop().call_soon(self._refill)
+
+    def _refill(self) -> None:
+        self._allowance = BYTES_PER_ITERATION
+        while self._waiting and self._allowance > 0:
+            future, size = self._waiting.popleft()
+            if not future.cancelled():
+                future.set_result(None)
+                self._spend(size)
 
 
 class LargeResponse(dict[str, Any]):

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -191,6 +192,32 @@ async def test_key_that_the_store_refuses_fails_only_its_own_get() -> None:
         await client.start(RANGE, b'hidden', b'other')
         assert await client.statuses(1, 3) == ['3', '0']
         assert client.api.counters.received_bytes == 15
+
+
+@pytest.mark.parametrize('options', [{}, {'limit': 1}], ids=['fast path', 'general path'])
+async def test_large_values_are_encoded_over_many_loop_iterations(options: dict[str, int]) -> None:
+    """The limit holds across batches. A small get does not wait for the large ones."""
+    async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
+        await client.call(PUT, b'large', value=b'v' * 60_000)
+        keys = [*300 * [b'large'], b'small']
+        gets = [client.requests.call(RANGE, key=key, **options) for key in keys]
+        await client.send(b''.join(gets), turns=0)
+        encoded = [0]
+        for _ in range(100):
+            await asyncio.sleep(0)
+            encoded.append(client.api.counters.sent_bytes)
+        assert len(client.headers) == 302
+        assert max(after - before for before, after in pairwise(encoded)) < 1 << 20
+        assert [*client.headers].index(client.requests.stream) < 50
+
+
+async def test_cancelled_get_of_a_large_value_holds_up_no_other() -> None:
+    async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
+        await client.call(PUT, b'large', value=b'v' * 60_000)
+        *_, cancelled, last = await client.start(RANGE, *400 * [b'large'])
+        await client.send(reset(cancelled))
+        await until(lambda: last in client.headers)
+        assert cancelled not in client.headers
 
 
 async def test_gets_without_a_leader_fail_after_one_timeout() -> None:
