@@ -128,7 +128,7 @@ def count_attempts(error, seconds, stop_after=60):
         holder = LeaseHolder(release, str)
         holder.repeat_release(release, 20, 'a lease')
         await asyncio.sleep(stop_after)
-        await holder.end_spares()
+        await holder.prepare_to_stop()
         assert asyncio.all_tasks() <= tasks
 
     with simulate(Lock) as simulation:
