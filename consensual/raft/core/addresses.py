@@ -1,15 +1,17 @@
-"""A member that runs under another URL than the log has for it (docs/design.md §4).
+"""Rules for a member whose URL differs from the one stored in the log (docs/design.md §4).
 
-Host and port name a node, so its URL may differ from the stored one in scheme or path. The members
-send to the stored URL all the same. That may still lead to the node, through a proxy or a symbolic
-link, or it may not. Only a request that arrives can tell.
+A node is identified by its host and port, so it can restart with a different scheme or path. The
+other members keep sending to the stored URL. That URL may still reach the node, for example through
+a proxy or a symbolic link, but the node knows this only once a request arrives.
 
-Until one does, the node does not campaign; see `State.can_campaign`. Example: c has moved from
-`unix://c/old` to `unix://c/new`. Its requests reach a and b, so it could win an election and stay
-in office. But a and b could pass no call on to it, although they are a majority without it.
+Until then, the node does not start elections (`State.can_campaign`). Example: c has moved from
+`unix://c/old` to `unix://c/new`. Its requests reach a and b, so it could win an election and remain
+the leader. But a and b could not forward any calls to it, although they form a majority on their
+own.
 
-The node still requests pre-votes, as a learner does. So if all members run under other URLs, and
-the stored ones lead to them, each is reached by the requests of the others.
+The node still requests pre-votes, as a learner does. This prevents a deadlock if all members have
+changed their URLs: provided that the stored URLs still work, each member receives the others'
+requests.
 """
 
 from consensual.raft.core.messages import Request
@@ -17,7 +19,10 @@ from consensual.raft.core.routing import is_member
 from consensual.raft.core.state import State
 
 WARNING_ROUND = 3
-"""The round of pre-votes by which the other members have had time to reach this node."""
+"""The pre-vote round in which a node with a changed URL warns that no member has reached it.
+
+By then, the other members have had enough time to send it a request.
+"""
 
 OTHER_URL_ADVICE = (
     'Restart it with the stored URL. To change a URL, or to turn TLS on or off, see "Change '
@@ -28,7 +33,8 @@ OTHER_URL_ADVICE = (
 def note_request(state: State, request: Request) -> None:
     """Record that the stored URL leads to this node, if another member has sent the request.
 
-    Other nodes prove nothing, because they send to the URLs in their lists of peers.
+    A request from a non-member proves nothing, because such a node takes the URL from its own list
+    of peers, not from the log.
     """
     if request.route.sender != state.id and is_member(state, request.route):
         state.was_reached = True
@@ -36,13 +42,14 @@ def note_request(state: State, request: Request) -> None:
 
 def warn_if_unreached(state: State) -> None:
     """Warn once that no member has reached this node. Call it for each round of pre-votes."""
-    is_only_voter = state.can_campaign  # it leads after this round, and starts no further one
+    # The only voter wins this pre-vote round, so it never gets to `WARNING_ROUND`.
+    is_only_voter = state.can_campaign
     if state.may_be_unreachable and (is_only_voter or state.pre_vote_round == WARNING_ROUND):
         state.warn(f'{describe_other_url(state)} {OTHER_URL_ADVICE}')
 
 
 def describe_other_url(state: State) -> str:
-    """Return the sentence that reports `State.may_be_unreachable`."""
+    """Return the warning text for a node that no member has reached at its stored URL."""
     return (
         f'{state.id} is running at {state.address.url}, but the cluster has stored its URL as '
         f'{state.me.url}, and no other member has reached it there.'

@@ -1,8 +1,9 @@
-"""The bound of the log in memory, on every member (docs/design.md, "Overload").
+"""Backpressure: limits the size of each member's in-memory log (docs/design.md, "Overload").
 
 A member can drop an entry once it is durable and a snapshot covers it. So a slow disk, snapshot or
-handler makes its log grow. Each member measures that as a `Pressure`, and followers report it in
-their replies. The leader alone acts on it, so a follower never rejects what Raft needs it to take.
+handler makes its log grow. Each member measures its backlog as a `Pressure`, and followers report
+it in their replies. Only the leader throttles, so a follower never rejects entries that Raft needs
+it to accept.
 """
 
 from consensual.raft.core.commitment import has_committed_in_own_term
@@ -13,31 +14,37 @@ from consensual.raft.core.roles import Leader
 from consensual.raft.core.state import State
 
 LARGE_LOG = 1 << 26
-"""Bytes of log entries after which a snapshot is due, even if they are only a few entries."""
+"""A snapshot is due after this many bytes of log entries, however few entries that is."""
 
 HIGH, FULL = 2.0, 2.5
-"""The pressures begin at these multiples of the size at which a snapshot is due.
+"""Thresholds of `Pressure.HIGH` and `FULL`, as multiples of the log size that triggers a snapshot.
 
-A snapshot must be due below `HIGH`, or a member would wait for entries that it is not sent."""
+The snapshot must become due below `HIGH`. Otherwise a throttled member could wait forever for the
+entries that would trigger its snapshot.
+"""
 
 AFFORDABLE_GROWTH = 3
-"""A multiple of `Settings.log_limit`. With it, a `FULL` log takes under a quarter of the memory."""
+"""Caps `min_growth` on a node with little memory, as a multiple of `Settings.log_limit`.
+
+At this cap, a `FULL` log uses less than a quarter of the memory.
+"""
 
 SMALL_GROWTH = 1 << 20
-"""Bytes of new entries for which every node has room."""
+"""Bytes of log growth that any node can afford. Up to this size, `min_growth` is not capped."""
 
 
 def log_limit(state: State) -> int:
-    """Return `LARGE_LOG`, or what replaces it on a node with little memory."""
+    """Return the log size in bytes that triggers a snapshot. It is lower if memory is scarce."""
     return state.settings.log_limit or LARGE_LOG
 
 
-def least_growth(state: State) -> int:
-    """Return the bytes of new entries before which another snapshot is not worth its cost.
+def min_growth(state: State) -> int:
+    """Return by how many bytes the log must grow before another snapshot is worth its cost.
 
-    That is half of the last snapshot, so a `FULL` log is larger than the state. A node with little
-    memory has no room for that beside a full quota, and takes snapshots up to twice as often.
-    Example: with 512 MiB and a snapshot of 180 MiB, the log is full at 120 MiB, and not at 225.
+    Normally this is half the size of the last snapshot, which lets a `FULL` log grow larger than
+    the state. A node with little memory cannot hold such a log as well as a state that fills its
+    quota, so it takes snapshots up to twice as often. Example: with 512 MiB of memory and a
+    snapshot of 180 MiB, the log is full at 120 MiB instead of 225 MiB.
     """
     if state.snapshot is None:
         return 0
@@ -57,44 +64,47 @@ def own_pressure(state: State) -> Pressure:
         return Pressure.LOW
     droppable = min(state.snapshot_index, state.durability.durable_index)
     size = state.log.size(max(droppable, state.log.base_index) + 1, state.commit_index)
-    due = max(due, least_growth(state))
+    due = max(due, min_growth(state))
     return _pressure_of(size, HIGH * due, FULL * due)
 
 
 def cluster_pressure(state: State, leader: Leader) -> Pressure:
-    """Return the pressure that decides whether the leader takes commands.
+    """Return the pressure that decides whether the leader accepts commands.
 
-    A follower counts only while commits need it. If it is full then, it is sent nothing, and the
-    limit of uncommitted entries applies.
+    A follower's pressure counts only if there is no quorum without that follower, and raises the
+    result to `HIGH` at most. A full follower is sent no entries, so commits stall until the limit
+    on uncommitted entries makes the result `FULL`.
     """
     limit = min(state.settings.uncommitted_limit, log_limit(state))
     uncommitted = state.log.size(state.commit_index + 1, state.log.last_index)
     pressure = max(own_pressure(state), _pressure_of(uncommitted, limit / 2, limit))
-    if pressure is Pressure.LOW and _needs_peers_under(state, leader, Pressure.HIGH):
+    if pressure is Pressure.LOW and _needs_pressured_peers(state, leader, Pressure.HIGH):
         return Pressure.HIGH
     return pressure
 
 
 def takes_entries(state: State, leader: Leader, progress: Progress) -> bool:
-    """Return whether a peer is sent further entries.
+    """Return whether the leader may send more entries to a peer, given the peer's pressure.
 
-    A full voter is, if the leader's first entry or a configuration cannot be committed without it.
-    Otherwise its cluster could neither serve reads nor replace it.
+    A peer with a full log normally gets none. The exception is a voter that is needed to commit the
+    leader's first entry or a membership change. Otherwise the cluster could neither serve reads nor
+    replace that voter.
     """
     if progress.pressure is not Pressure.FULL:
         return True
     if not state.configuration.is_voter(progress.member):
         return False
-    if leader.detachment is not None:  # it begins once the remaining voters have the log
+    # The pending change cannot start until the remaining voters have the log.
+    if leader.detachment is not None:
         return progress.member.id not in leader.detachment.node_ids
     is_settled = state.latest_configuration.index <= state.commit_index
     if is_settled and has_committed_in_own_term(state, leader):
         return False
-    return _needs_peers_under(state, leader, Pressure.FULL)
+    return _needs_pressured_peers(state, leader, Pressure.FULL)
 
 
-def _needs_peers_under(state: State, leader: Leader, pressure: Pressure) -> bool:
-    """Return whether a peer has at least that pressure, and there is no quorum without such."""
+def _needs_pressured_peers(state: State, leader: Leader, pressure: Pressure) -> bool:
+    """Return whether some peers are at or above `pressure`, and there is no quorum without them."""
     others = [peer for peer in leader.peers.values() if peer.pressure < pressure]
     if len(others) == len(leader.peers):
         return False

@@ -11,7 +11,8 @@ and a retry can be in another batch, or in none. Example: commands 7 and 8 of se
     )
 
 The first line has the command names, and each further line the parameters of one command. No JSON
-text starts with `BATCH_MARK`, so no command of a user is taken for a batch, whatever its name is.
+text starts with `BATCH_MARK`, so a user's command is never mistaken for a batch, whatever its name
+is.
 
 Nodes write batches only once the cluster uses protocol version 2 (`consensual 2`) or later; see
 `versions`.

@@ -14,7 +14,7 @@ Incarnation = str
 """A random id of a node's storage. A reset, or the loss of its data, gives the node a new one."""
 
 REPLICA_LIMIT = 64
-"""The most replicas that a cluster can have. The leader sends every entry to each of them."""
+"""Maximum number of replicas in a cluster. The leader sends every entry to each of them."""
 
 
 class Address(Struct, frozen=True, array_like=True, gc=False):
@@ -42,7 +42,7 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
     voters: the voters; in the joint configuration C_old,new, those of C_new.
     outgoing: in C_old,new, the voters of C_old; otherwise empty.
     learners: nodes that receive the log and do not vote yet (thesis §4.2.1).
-    replicas: nodes that receive the log and stay without a vote, from protocol version 4 on. In
+    replicas: nodes that receive the log but are permanent non-voters (since protocol version 4). In
         C_old,new, a voter that is being demoted is also in `outgoing`, and still votes there.
 
     Example: when d joins a, b and c, the log gets three configurations, one after another::
@@ -105,15 +105,16 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
         )
 
     def with_promoted(self, node_ids: Collection[NodeId]) -> 'Configuration':
-        """Return the configuration in which these replicas are voters. It must not be joint."""
+        """Return a copy in which these replicas are voters. Not for a joint configuration."""
         promoted = tuple(member for member in self.replicas if member.id in node_ids)
         replicas = tuple(member for member in self.replicas if member not in promoted)
         return Configuration(self.voters + promoted, (), self.learners, replicas)
 
     def with_demoted(self, node_ids: Collection[NodeId]) -> 'Configuration':
-        """Return the configuration in which these voters are replicas. It must not be joint.
+        """Return a copy in which these voters are replicas. Not for a joint configuration.
 
-        A learner that was to replace such a voter is dropped, or it would get the vote back.
+        A learner that was going to replace one of these voters is dropped. Otherwise its promotion
+        would make the node a voter again.
         """
         demoted = tuple(member for member in self.voters if member.id in node_ids)
         rest = self.without([member.id for member in demoted])

@@ -132,7 +132,7 @@ class Durability:
         self._requests.append((self._hard_state_barrier, request))
 
     def reply_when_durable(self, call: RequestId, reply: Reply) -> None:
-        """Reply once all changes up to now are durable: with a vote or an acknowledgement."""
+        """Send a reply (a vote or an acknowledgement) once all changes so far are durable."""
         self._replies.append((self.barrier, call, reply))
 
     def reply_now(self, call: RequestId, reply: Reply) -> None:

@@ -13,8 +13,8 @@ sent after that. Example::
     b replies to message 8      b and the leader are a quorum of three: reply with read index 20
 
 Such a reply only shows that the peer had not entered a later term when the reads began. The request
-shows the same of its sender, because it names the sender's term. So if the sender and the leader
-are a quorum, as two of three voters are, the leader replies without a round of messages.
+proves the same about its sender, because it contains the sender's term. So if the sender and the
+leader are a quorum, as two of three voters are, the leader replies without a round of messages.
 """
 
 from consensual.raft.core import terms
@@ -41,8 +41,9 @@ def handle_read_index(state: State, call: RequestId, request: ReadIndex) -> None
 def assign_read_indexes(state: State, leader: Leader) -> None:
     """Make the commit index the read index of all new reads.
 
-    Unless their senders have confirmed them, they now wait for replies to the next message, or to
-    later ones. So one round of replies confirms all of them.
+    A read is answered immediately if its sender is in the leader's term and the two form a quorum.
+    The other reads wait for replies to the next message, or to later ones, so one round of replies
+    confirms them all.
 
     Do nothing until the leader has committed an entry of its own term. Before that, its commit
     index may be too low: it may not know which entries an earlier leader has committed (thesis
@@ -52,7 +53,8 @@ def assign_read_indexes(state: State, leader: Leader) -> None:
         return
     number = leader.last_message_number + 1
     for call, request in leader.new_reads:
-        reader = leader.peers.get(request.route.sender_incarnation)  # None for the leader's own
+        # None for the leader's own reads.
+        reader = leader.peers.get(request.route.sender_incarnation)
         if reader is not None:
             # The reader cannot apply the entries up to the read index before it knows that they are
             # committed. It must not have to wait for the next heartbeat to learn that.
@@ -81,7 +83,7 @@ def request_confirmation(leader: Leader) -> None:
     if leader.unconfirmed_reads:
         number = leader.unconfirmed_reads[-1][0]  # the first message that confirms the latest read
         for progress in leader.peers.values():
-            if progress.is_replica:  # its reply confirms nothing
+            if progress.is_replica:  # a replica does not count towards the quorum
                 continue
             progress.needs_message = progress.needs_message or progress.last_sent_number < number
 

@@ -137,7 +137,11 @@ class Sessions(Generic[Outcome]):
         return session if last >= session.lowest_pending else None
 
     def rejection_of(self, command: Command) -> Rejection | None:
-        """Return why a single command is not applied, or None. Call `find` with its entry first."""
+        """Return why a single command is not applied, or None if it is not rejected.
+
+        First call `find` with the command, or with the batch that contains it, to update the
+        session.
+        """
         session = self._sessions.get(command.session)
         if session is None:
             return Rejection.NO_SESSION
