@@ -1,12 +1,12 @@
 """Names and limits of the commands that all nodes have from protocol version 3 on.
 
-See `schedule.scheduler`. Clients need this module, too.
+`schedule.scheduler` implements these commands. The names are here because clients need them, too.
 """
 
 from msgspec import Struct
 
 PREFIX = '@consensual.'
-"""Begins the name of each command that a node has without any state machine."""
+"""The name prefix of the built-in commands, which a node has even without a state machine."""
 
 RUN_DUE = f'{PREFIX}run_due'
 OPEN_LEASE = f'{PREFIX}open_lease'
@@ -14,9 +14,10 @@ RENEW_LEASES = f'{PREFIX}renew_leases'
 END_LEASE = f'{PREFIX}end_lease'
 
 AT_LEASE_END = f'{PREFIX}at_lease_end '
-"""With the name of a command, this is a name in a schema: that command runs when a lease ends.
+"""The prefix of a pseudo-command in a schema, which marks a command to run when a lease ends.
 
-No entry has such a name. So the log says which handlers run, and not the version of each node.
+No log entry calls the prefixed name. Because the mark is in the active schema, the log determines
+which handlers run, regardless of each node's own version.
 """
 
 MAX_SECONDS = 1e9
@@ -29,17 +30,24 @@ ADDED_COMMANDS = (
     ('leave_queue', {'request': 3, 'lease_ended': 3, 'wake': 3, 'job': 3}),
     ('base64_put', {'@quota': 3, '@retention': 3, '@alarm': 3}),
 )
-"""For `Lock` and `KeyValueStore`: a command by which a machine that is built on it is recognised,
-and the protocol versions of its later commands. Each further name must begin with '@', because a
-user's machine may have any other."""
+"""The commands that later protocol versions added to `Lock` and `KeyValueStore`.
+
+Each pair consists of an older command, which identifies a state machine built on that class, and
+the protocol version of each added command. Any future command must begin with '@', because a user's
+state machine may already use any other name.
+"""
 
 URGENT_COMMANDS = {
     OPEN_LEASE: (RENEW_LEASES, END_LEASE),
-    'join_queue': ('renew', 'release'),  # `leave_queue` must not overtake what it undoes
+    # `leave_queue` is not urgent, because it must not overtake the command that it undoes.
+    'join_queue': ('renew', 'release'),
     'base64_put': ('keep_alive', 'revoke', 'compact'),
 }
-"""The library's commands that count as `CommandHandler.urgent`, also if a user has wrapped them.
-Each key is a command by which their state machine is recognised. All may have a common prefix."""
+"""The library's commands that count as `CommandHandler.urgent`, even if a user has wrapped them.
+
+Each key is a command that identifies a state machine, and its value lists that machine's urgent
+commands. They are also recognised if the key and these commands share a name prefix.
+"""
 
 DESCRIBE_HANDLERS = f'{PREFIX}handlers'
 """A local query that each node has. It returns `HandlerFacts` by command name."""
@@ -48,14 +56,17 @@ HAS_ROOM = '@quota.has_room'
 """A query of a replicated object: whether its parts are within their quota."""
 
 BEYOND_QUOTA = '{"name":"consensual.QuotaExceeded","args":[],"attributes":{}}'
-"""`ProcessorFailed.declared` of a command that was not applied, because its condition has found the
-quota used up. No class of a user has that name."""
+"""The `ProcessorFailed.declared` value of a command whose condition raised `QuotaExceeded`.
+
+Such a command was not applied. The name cannot collide with a user's exception class.
+"""
 
 
 class HandlerFacts(Struct, frozen=True):
-    """What a client must know of a handler before it relies on a ready state machine.
+    """What a client needs to know about a handler before it relies on a built-in state machine.
 
-    release, at_lease_end: see `CommandHandler`.
+    release: the protocol version that added the command.
+    at_lease_end: whether the handler also runs when a lease ends.
     is_users: the application has written or wrapped the function.
     """
 

@@ -13,7 +13,7 @@ SIZE = 256
 """Maximum number of items in one text."""
 
 STEP = b'\0'
-"""Takes the place of a text or line after work without output, so that the event loop can run."""
+"""A placeholder that an encoder yields after work without output, to let the event loop run."""
 
 _decode = json.Decoder().decode
 
@@ -30,7 +30,7 @@ class LargeItem(NamedTuple):
 
 
 class Batches:
-    """A large dict or list.
+    """A large dict or list, encoded as a series of small JSON texts.
 
     texts: each is a JSON dict or list with some of the items, or a `LargeItem`, or `STEP`. Iterate
         only once.
@@ -56,11 +56,11 @@ def decode_part(text: bytes | LargeItem) -> Any:
 
 
 class SortedBatches(Batches):
-    """A large set, as a sorted list. If its items are changed, it must be sorted as a whole."""
+    """A large set, encoded as a sorted list. After changing items, sort the whole list again."""
 
 
 class Deferred:
-    """A value that is made when it is read, because that can take long.
+    """A value that is computed lazily, because computing it can be slow.
 
     make: returns the value: JSON types, `Batches`, `Deferred` or `Divided`.
     """
@@ -87,14 +87,14 @@ def join(value: Any) -> Any:
 
 
 def is_large(value: Any) -> bool:
-    """Return whether it can take long to read a value as a whole."""
+    """Return whether a value is or contains `Batches` or `Deferred`, so that `join` may be slow."""
     if isinstance(value, Divided):
         return any(map(is_large, value.values()))
     return isinstance(value, Batches | Deferred)
 
 
 def is_deferred(value: Any) -> bool:
-    """Return whether a value is or contains a `Deferred`, which is made in one long step."""
+    """Return whether a value is or contains a `Deferred`, which is computed in one long step."""
     if isinstance(value, Divided):
         return any(map(is_deferred, value.values()))
     return isinstance(value, Deferred)

@@ -1,13 +1,13 @@
-"""The names of commands and queries that people are offered, as after a typing error."""
+"""Suggests command and query names for error messages, for example after a typo."""
 
 from collections.abc import Iterable
 from difflib import get_close_matches
 
 NAMES_SHOWN = 12
-"""Maximum number of names in an error."""
+"""Maximum number of names that an error message lists."""
 
 COMPARED_LENGTH = 100
-"""Characters of an unknown name that are compared. A caller can send a long one."""
+"""An unknown name is truncated to this length before fuzzy matching, as it may be very long."""
 
 
 def is_internal(name: str) -> bool:
@@ -16,7 +16,7 @@ def is_internal(name: str) -> bool:
 
 
 def suggest(unknown: object, known: Iterable[str]) -> str:
-    """Return the end of the error for an unknown name: near names, or else the available ones."""
+    """Return a hint for an unknown name: similar names, or else the available ones."""
     names = sorted({name for name in known if not is_internal(name)})
     wanted = str(unknown)[:COMPARED_LENGTH]
     in_parts = [name for name in names if name.endswith(f'.{wanted}')]

@@ -1,4 +1,4 @@
-"""Keeps a quota in the log that fits the memory of the smallest voter.
+"""Keeps the replicated quota up to date, by default sized for the voter with the least memory.
 
 The key-value store and the parts of an object count their sizes in their own ways. For both, the
 limit is replicated state, so all nodes refuse the same commands, whatever memory each of them has.
@@ -18,18 +18,21 @@ if TYPE_CHECKING:
     from consensual.raft.node import Node
 
 NEARLY_FULL = 0.8
-"""The share of a quota from which it is a problem."""
+"""The node reports a problem once this fraction of a quota is used."""
 
 INTERVAL, RETRY_DELAY = 30.0, 0.2
-"""Seconds between two updates, as memory limits can change; and after one that has failed."""
+"""Seconds between quota updates, and before a failed update is retried.
+
+Updates are periodic because memory limits can change at run time.
+"""
 
 
 class QuotaAdapter(Protocol):
-    """What a `QuotaKeeper` needs of one kind of state machine.
+    """The interface through which a `QuotaKeeper` manages the quota of one kind of state machine.
 
-    first_protocol: the protocol version from which it has a quota.
-    is_automatic: this node's quota follows the memory of the smallest voter.
-    setting: otherwise, its quota in bytes; None for no quota.
+    first_protocol: the first protocol version in which the state machine has a quota.
+    is_automatic: whether this node derives the quota from the voter with the least memory.
+    setting: the configured quota in bytes, used unless `is_automatic`; None for no quota.
     """
 
     first_protocol: int
@@ -44,14 +47,14 @@ class QuotaAdapter(Protocol):
         """Return the automatic quota for one voter."""
 
     async def write(self, limit: int | None) -> None:
-        """Write the quota to the log, if that has another. Raises `ConsensualError`."""
+        """Write the quota to the log, unless it is unchanged. Raises `ConsensualError`."""
 
     def check(self) -> 'Iterable[Problem | Gauge]':
         """Yield how much of the quota is used, and its problems; see `Node.add_check`."""
 
 
 class QuotaKeeper:
-    """Writes the quota to the log while its node is the leader, and adds a check to that node."""
+    """Writes the quota to the log while its node leads, and registers a health check for it."""
 
     def __init__(self, node: 'Node', adapter: QuotaAdapter) -> None:
         self._node = node
@@ -59,7 +62,7 @@ class QuotaKeeper:
         node.add_check(adapter.check)
 
     async def run(self) -> None:
-        """Update the quota whenever that in the log may be out of date. Never return."""
+        """Run forever, updating the quota periodically and whenever the node's status changes."""
         has_changed = asyncio.Event()
 
         async def watch() -> None:
@@ -104,5 +107,6 @@ class QuotaKeeper:
                 plan = MemoryPlan(report.memory_limit)
                 limits.append(self._adapter.fit(plan, has_files=report.disk_used is not None))
             if report.error and present is not None:
-                limits.append(present)  # the silent voter may be the smallest
+                # The unresponsive voter may have the least memory, so do not raise the quota.
+                limits.append(present)
         return min(limits, default=None)

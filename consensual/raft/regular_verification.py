@@ -20,7 +20,7 @@ DAY = 24 * 3600.0
 """Seconds between two comparisons, unless the user chooses otherwise."""
 
 EARLY = 5.0, 5.0, 10.0, 20.0, 40.0
-"""Seconds between the comparisons in the first minutes of a node, unless the user chooses.
+"""Default delays in seconds between the first comparisons after a node's startup.
 
 Followers make these comparisons, too, because the process that was started last is often the one
 that differs: it has another version of Python, or applies its log in another way.
@@ -28,7 +28,7 @@ that differs: it has another version of Python, or applies its log in another wa
 
 
 async def verify_regularly(node: 'Node', interval: float | None) -> None:
-    """Compare the states of all members whenever `interval` is over, if this node is the leader.
+    """Compare the states of all members every `interval` seconds while this node is the leader.
 
     The node logs the result. Returns only if the interval is infinite, or if the state machine
     has no `snapshot`.
@@ -39,7 +39,8 @@ async def verify_regularly(node: 'Node', interval: float | None) -> None:
     for pause in EARLY if interval is None else ():
         await sleep(pause)
         status = node.status
-        # Each comparison involves all members, and many replicas may start at once.
+        # Replicas skip these comparisons: each one involves all members, and many replicas may
+        # start at once.
         is_replica = is_among(status.url, status.replicas)
         if len(status.voters) + len(status.learners) > 1 and not is_replica:
             with suppress(ConsensualError):  # the next attempt follows soon

@@ -13,9 +13,9 @@ Key = TypeVar('Key', bound=Any)
 
 
 class SortedKeys(Generic[Key]):
-    """Distinct strings, sorted by code points, or tuples that begin with a number.
+    """A sorted set of strings (in code point order), or of tuples that begin with a number.
 
-    lowest: no key is below this.
+    lowest: a lower bound for all keys.
 
     Adding or removing a key takes a few microseconds, even among a million keys.
 
@@ -81,7 +81,7 @@ class SortedKeys(Generic[Key]):
             del self._blocks[position], self._lower_bounds[position]
 
     def count(self, low: Any, high: Key | None = None) -> int:
-        """Return how many keys `between` yields. It visits the blocks, and not the keys."""
+        """Return how many keys `between` would yield, in time linear in the number of blocks."""
         if high is not None and high <= low:
             return 0
         first = bisect_right(self._lower_bounds, low) - 1

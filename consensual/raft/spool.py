@@ -22,10 +22,11 @@ from consensual.raft.core.snapshot_data import (
 from consensual.raft.errors import StorageCorrupted
 
 DISK_FACTOR, DISK_RESERVE = 1.3, 1 << 24
-"""A spool leaves so many times its size free, and so many bytes more.
+"""A spool must leave `DISK_FACTOR` times its size, plus `DISK_RESERVE` bytes, free on the disk.
 
-The storage needs that for its copy, for the entries that come meanwhile, and for its write-ahead
-log. A node stops if that space is lacking."""
+The storage needs this space for its own copy of the snapshot, for the entries that arrive in the
+meantime, and for its write-ahead log. The node stops if the storage runs out of space.
+"""
 
 
 class Spool:
@@ -41,7 +42,7 @@ class Spool:
         self._directory = directory
         # Each complete chunk, or its CRC-32 once it is in the file.
         self._chunks: list[bytes | int] = []
-        self._rest = BytesIO()  # what follows them
+        self._rest = BytesIO()  # the bytes that are not split into chunks yet
         self._checksum = 0
         self._next_to_flush = 1  # chunk 0 stays in memory, so that `finish` does no I/O
         self._has_room = True
@@ -64,7 +65,7 @@ class Spool:
 
     @property
     def backlog(self) -> int:
-        """The bytes that `flush` would move to the file."""
+        """The number of bytes that `flush` would move to the file."""
         waiting = max(0, len(self._chunks) - self._next_to_flush)
         return waiting * CHUNK_SIZE if self._has_room else 0
 
@@ -82,7 +83,7 @@ class Spool:
                     self._directory,
                     error,
                 )
-                self._take_back()
+                self._move_back_to_memory()
 
     def _write_chunk(self, directory: Path) -> None:
         if disk_usage(directory).free < DISK_FACTOR * len(self._chunks) * CHUNK_SIZE + DISK_RESERVE:
@@ -98,7 +99,7 @@ class Spool:
         self._chunks[number] = crc32(chunk)
         self._next_to_flush += 1
 
-    def _take_back(self) -> None:
+    def _move_back_to_memory(self) -> None:
         for number in range(self._next_to_flush):
             self._chunks[number] = self._load(number)
         if self._file is not None:
@@ -135,7 +136,7 @@ class Spool:
         return SnapshotData(size, self._read_chunk).as_field()
 
     def collect(self, chunks: Iterable[bytes]) -> Capture:
-        """Add the output of a job, and finish. This blocks."""
+        """Spool all the chunks, and return the finished data with its checksum. This blocks."""
         for chunk in chunks:
             self.append(chunk)
             if self.backlog:
@@ -146,7 +147,8 @@ class Spool:
 class DataReader(RawIOBase):
     """Reads the value of `Snapshot.data` like a file.
 
-    position: where the next read begins. Unlike `tell` of a buffered file, it never waits for one.
+    position: the offset of the next read. Unlike `tell` on a buffered file, this attribute can be
+        read without waiting for a read in another thread.
     """
 
     def __init__(self, data: bytes) -> None:
@@ -154,7 +156,7 @@ class DataReader(RawIOBase):
         self.position = 0
 
     def buffered(self) -> BinaryIO:
-        """Return a file that reads lines quickly."""
+        """Return a buffered wrapper of this reader, for reading lines efficiently."""
         is_in_memory = streamed_data(self._data) is None
         return BufferedReader(self) if is_in_memory else BufferedReader(self, CHUNK_SIZE)
 
@@ -173,7 +175,7 @@ class DataReader(RawIOBase):
         return self.position
 
     def readinto(self, buffer: Any) -> int:
-        """Read at most to the end of the present chunk; return the number of bytes."""
+        """Read at most to the end of the current chunk; return the number of bytes."""
         size = min(len(buffer), CHUNK_SIZE - self.position % CHUNK_SIZE)
         data = self._data[self.position : self.position + size]
         buffer[: len(data)] = data

@@ -1,7 +1,8 @@
-"""Errors and warnings for an async function where the library calls a plain one.
+"""Errors and warnings for users who pass an async function where a synchronous one is required.
 
-Its coroutine would be dropped, or taken for a true value. Nothing here may be used while an entry
-is applied: nodes of earlier releases apply it without these checks, and must get the same state.
+The function's coroutine would never be awaited, or would be mistaken for a true result. Do not use
+these checks while an entry is applied: nodes of earlier releases apply the entry without them, and
+must reach the same state.
 """
 
 from collections.abc import Iterable
@@ -20,7 +21,7 @@ logger = get_logger()
 def refuse_coroutine(result: Result, function: str) -> Result:
     """Return the result of a user's function. Raises `InvalidParameters` if it is a coroutine.
 
-    function: its name, for the error text.
+    function: the function's name, for the error text.
     """
     if isinstance(result, CoroutineType):
         result.close()
@@ -34,7 +35,8 @@ def refuse_coroutine(result: Result, function: str) -> Result:
 def warn_of_async(owner: object, names: Iterable[str], description: str) -> None:
     """Log a warning for each of these attributes that is an async function.
 
-    No error: the rest of such a program works, and its node must still start after an upgrade.
+    This does not raise, because the rest of such an application works, and its node must still
+    start after an upgrade of the library.
     """
     for name in names:
         if iscoroutinefunction(getattr(owner, name, None)):
