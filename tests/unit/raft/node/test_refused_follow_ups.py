@@ -53,3 +53,24 @@ async def test_other_errors_of_enqueue_are_not_logged(caplog):
     async with Cluster('a') as cluster:
         assert await cluster['a'].enqueue('unknown') is not None
     assert refusals_in(caplog) == []
+
+
+async def test_follow_up_behind_a_flag_does_not_run_for_replayed_commands():
+    shipped = []
+
+    async def old_order(item):
+        await cluster['a'].enqueue('ship', item)
+
+    def order(item, *, context):
+        if 'follow-up' in context.changes:
+            context.call_later(0, 'ship', item)
+
+    async with Cluster('a', processors={'order': old_order, 'ship': shipped.append}) as cluster:
+        await cluster['a'].execute('order', 'tea')
+        await cluster['a'].stop()
+        processors = {'order': order, 'ship': shipped.append}
+        node = cluster.recover('a', processors=processors, changes=['follow-up'])
+        await node.operations.upgrade()
+        await node.execute('order', 'milk')
+        await asyncio.sleep(2)
+    assert shipped == ['milk']
