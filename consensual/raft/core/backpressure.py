@@ -26,7 +26,8 @@ entries that would trigger its snapshot.
 AFFORDABLE_GROWTH = 3
 """Caps `min_growth` on a node with little memory, as a multiple of `Settings.log_limit`.
 
-At this cap, a `FULL` log uses less than a quarter of the memory.
+At this cap, a `FULL` log uses less than a quarter of the memory. However, `min_growth` never falls
+below a quarter of the last snapshot's size, even if that exceeds the cap.
 """
 
 SMALL_GROWTH = 1 << 20
@@ -71,9 +72,10 @@ def own_pressure(state: State) -> Pressure:
 def cluster_pressure(state: State, leader: Leader) -> Pressure:
     """Return the pressure that decides whether the leader accepts commands.
 
-    A follower's pressure counts only if there is no quorum without that follower, and raises the
-    result to `HIGH` at most. A full follower is sent no entries, so commits stall until the limit
-    on uncommitted entries makes the result `FULL`.
+    Followers under pressure count only if the leader and the other responsive voters are not a
+    quorum, and raise the result to `HIGH` at most. A full follower is normally sent no entries
+    (`takes_entries`). If commits need that follower, they stall until it has room again. Meanwhile,
+    the result becomes `FULL` if the uncommitted entries exceed their limit.
     """
     limit = min(state.settings.uncommitted_limit, log_limit(state))
     uncommitted = state.log.size(state.commit_index + 1, state.log.last_index)

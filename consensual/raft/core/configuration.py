@@ -42,8 +42,9 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
     voters: the voters; in the joint configuration C_old,new, those of C_new.
     outgoing: in C_old,new, the voters of C_old; otherwise empty.
     learners: nodes that receive the log and do not vote yet (thesis §4.2.1).
-    replicas: nodes that receive the log but are permanent non-voters (since protocol version 4). In
-        C_old,new, a voter that is being demoted is also in `outgoing`, and still votes there.
+    replicas: nodes that receive the log but do not vote (since protocol version 4). Unlike
+        learners, they are promoted only on request. In C_old,new, a voter that is being demoted is
+        also in `outgoing`, and still votes there.
 
     Example: when d joins a, b and c, the log gets three configurations, one after another::
 
