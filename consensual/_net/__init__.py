@@ -1,1 +1,1 @@
-"""Sockets and HTTP, as `consensual.http` and etcd's API share them."""
+"""Shared networking code: listeners, framing, DNS, access control and memory limits."""

@@ -16,11 +16,11 @@ from consensual._net.refusals import Refusals
 from consensual.raft.errors import Overloaded
 
 TINY = 1 << 10
-"""Requests of up to so many bytes claim nothing, so renewals and health checks never wait. They
+"""Requests of up to this many bytes claim nothing, so renewals and health checks never wait. They
 need less memory than their connection or their call, whose numbers are limited."""
 
 SMALL = 1 << 16
-"""Requests of up to so many bytes fit into the buffer of a connection or stream. So they are read
+"""Requests of up to this many bytes fit into the buffer of a connection or stream. So they are read
 first, and claim their memory before they are decoded."""
 
 BUFFERED = 1 << 18
@@ -32,11 +32,11 @@ value, and as a command, partly in base64."""
 
 
 class Budget:
-    """Bytes of memory that requests take and give back. An unused budget has room for any size.
+    """A FIFO semaphore for bytes of memory. While it is unused, it grants a claim of any size.
 
     limit, used: in bytes.
     waiting: the claims that are not granted yet, the oldest first.
-    buffered: the bytes that have arrived of the requests that wait in their `RequestMemory`.
+    buffered: the bytes already received for requests that are waiting in a `RequestMemory`.
     """
 
     __slots__ = 'buffered', 'limit', 'used', 'waiting'
@@ -47,16 +47,16 @@ class Budget:
         self.waiting: OrderedDict[Claim, None] = OrderedDict()
 
     def has_room(self, size: int) -> bool:
-        """Return whether `size` bytes can be taken now, without passing a claim that waits."""
+        """Return whether `size` bytes can be taken now, without overtaking a waiting claim."""
         return not self.waiting and self._fits(size)
 
     def _fits(self, size: int) -> bool:
         return self.used + size <= self.limit or not self.used
 
     def claim(self, size: int, on_grant: Callable[[], None] = lambda: None) -> 'Claim':
-        """Take `size` bytes, at once or when it is their turn. Release the result in any case.
+        """Take `size` bytes, or queue for them. The caller must release the claim in either case.
 
-        on_grant: called when the claim is granted, unless that is at once.
+        on_grant: called when a queued claim is granted, but not for an immediate grant.
         """
         claim = Claim(self, size, on_grant, is_granted=self.has_room(size))
         if claim.is_granted:
@@ -66,7 +66,7 @@ class Budget:
         return claim
 
     def release(self, claim: 'Claim') -> None:
-        """End a claim, and grant those that fit then. Does nothing the second time."""
+        """End a claim, and grant the waiting claims that now fit. This is idempotent."""
         if claim.is_granted:
             claim.is_granted = False
             self.used -= claim.size
@@ -98,7 +98,7 @@ class Claim:
 
 
 class Budgets:
-    """The budgets of one node.
+    """A node's memory budgets, one for each kind of request.
 
     unit: the bytes of each budget; `large` has twice as many. See `MemoryPlan.request_unit`.
 
@@ -133,7 +133,7 @@ class Budgets:
         return sum(len(budget.waiting) for budget in self._all)
 
     def claim_call(self, size: int) -> Claim:
-        """Take so many bytes of memory for a call of a `Client`. Raises `Overloaded`."""
+        """Take `size` bytes of memory for a call of a `Client`. Raises `Overloaded`."""
         budget = self.small_calls if size <= SMALL else self.large_calls
         if not budget.has_room(size):
             raise self.refuse(budget)
@@ -153,7 +153,7 @@ class RequestMemory:
     """The claims of one request by HTTP or gRPC. The end of its `with` block releases them.
 
     patience: seconds for which the request may wait for memory.
-    waited: seconds for which it has.
+    waited: seconds for which it has waited so far.
     """
 
     __slots__ = '_budgets', '_claims', '_patience', 'waited'
@@ -172,11 +172,11 @@ class RequestMemory:
             claim.release()
 
     async def claim(self, size: int, buffered: int = BUFFERED) -> None:
-        """Wait for the memory for a request of `size` bytes, unless it has got that already.
+        """Wait for the memory for a request of `size` bytes, unless it already has a claim.
 
         buffered: how many of these bytes can arrive meanwhile.
 
-        Raises `Overloaded` when the patience is over, or at once if too many requests wait.
+        Raises `Overloaded` after `patience`, or immediately if too many requests are waiting.
         """
         if size > TINY and not self._claims:
             await self._claim(self._budget_for(size), COPIES * size, min(size, buffered))
@@ -220,7 +220,10 @@ class RequestMemory:
     async def _wait(
         self, budget: Budget, event: Callable[[], Awaitable[object]], buffered: int, timeout: float
     ) -> bool:
-        """Count the buffered bytes until the event. Return False after the timeout, or if full."""
+        """Wait for `event`, and count the request's `buffered` bytes meanwhile.
+
+        Returns False after the timeout, or immediately if the budget cannot buffer these bytes.
+        """
         if budget.buffered + buffered > budget.limit:
             return False
         loop = get_running_loop()
@@ -244,7 +247,7 @@ _ITEM_STARTS = b',:[{'
 
 
 def estimate_memory(text: bytes) -> int:
-    """Return at least the bytes for a JSON text, its value, and the command with that value."""
+    """Return an upper bound in bytes for a JSON text, its decoded value, and its command."""
     # With one emoji, each character of a str takes four bytes, and CPython keeps its UTF-8, too.
     has_escapes = b'\\' in text and b'\\u' in text  # one byte is found much faster
     width = 1 if text.isascii() and not has_escapes else 5

@@ -36,7 +36,7 @@ WAIT_TIME = 0.5
 previous check. The timeouts of aiohttp start only when the loop has ended."""
 
 _LENGTH = re.compile(rb'\r\n[Cc]ontent-[Ll]ength: (0|[1-9][0-9]{0,8})\r\n')
-_UNUSUAL = 'Content-Encoding', 'Expect', 'Transfer-Encoding', 'Upgrade'
+_UNCACHEABLE_HEADERS = 'Content-Encoding', 'Expect', 'Transfer-Encoding', 'Upgrade'
 _RESPONSE = b'HTTP/1.1 200 OK\r\nContent-Type: %b\r\nContent-Length: %d\r\nDate: %b\r\n\r\n%b'
 
 Head = tuple[bytes, bytes]
@@ -46,7 +46,7 @@ Call = tuple[web.Request, Handler]
 """A request that aiohttp has read, and the handler, with middlewares, for its repetitions."""
 
 
-class _Sent(web.StreamResponse):
+class _AlreadySent(web.StreamResponse):
     """Tells aiohttp that the response was sent already, and that the connection stays open."""
 
     keep_alive = True
@@ -121,7 +121,7 @@ class FastPathProtocol(HTTPProtocol):
                 request[BODY] = b''  # otherwise `_calls` would keep the body in memory
                 self._next = loop.create_future()
                 if (call := await self._next) is None:
-                    return _Sent()
+                    return _AlreadySent()
                 request, handler = call
                 response = await handler(request)
                 if not self._send(response):
@@ -238,5 +238,5 @@ def _can_be_repeated(request: web.Request) -> bool:
     if request.app.on_response_prepare:  # `_send` would skip these callbacks
         return False
     is_persistent = request.version == HttpVersion11 and request.keep_alive
-    has_unusual_header = any(name in request.headers for name in _UNUSUAL)
+    has_unusual_header = any(name in request.headers for name in _UNCACHEABLE_HEADERS)
     return request.method == 'POST' and is_persistent and not has_unusual_header

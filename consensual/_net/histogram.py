@@ -1,4 +1,4 @@
-"""Durations in buckets, for the metrics of a node and of its etcd API."""
+"""A latency histogram, for the metrics of a node and of its etcd API."""
 
 from bisect import bisect_left
 from itertools import accumulate

@@ -1,4 +1,4 @@
-"""Counts what the routes of a node refuse at their limits, for its metrics and its problems."""
+"""Counts the requests that a node refuses at its limits, for its metrics and health checks."""
 
 from collections.abc import Callable, Iterator, Mapping
 from math import inf
@@ -9,7 +9,7 @@ from consensual import raft
 Limit = Literal['requests', 'responses', 'calls', 'connections']
 
 PROBLEM_TIME = 30.0
-"""Seconds for which a refusal is a problem."""
+"""Seconds for which the node reports the problem `refusals` after its latest refusal."""
 
 _TEXTS: Mapping[Limit, tuple[str, str]] = {
     'requests': (
@@ -30,9 +30,9 @@ _TEXTS: Mapping[Limit, tuple[str, str]] = {
 
 
 class Refusals:
-    """The refusals of one node.
+    """Records how often, and when last, a node has refused a request at each of its limits.
 
-    clock: returns seconds.
+    clock: returns a monotonic time in seconds, which decides when a problem expires.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -46,7 +46,7 @@ class Refusals:
         self._latest[limit] = self._clock()
 
     def check(self, name: str) -> 'Iterator[raft.Problem | raft.Gauge]':
-        """Yield the counts, and the problems of the node with that id."""
+        """Yield each limit's metric, and a problem if it was just hit. `name` is the node id."""
         for limit, (what, advice) in _TEXTS.items():
             yield raft.Gauge(f'refused_{limit}_total', self._counts[limit])
             if self._clock() - self._latest[limit] < PROBLEM_TIME:

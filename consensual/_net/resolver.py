@@ -1,4 +1,4 @@
-"""The lookups of `dns` for aiohttp. That module also serves nodes that run without aiohttp."""
+"""Adapts `dns` to aiohttp. It is a separate module because `dns` must work without aiohttp."""
 
 import socket
 

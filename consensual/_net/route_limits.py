@@ -1,4 +1,4 @@
-"""`RouteLimits`: what all routes of a node share, above all a limit for unread responses.
+"""The memory limits that all routes of a node share, chiefly the limit on unread responses.
 
 Otherwise a few clients that request much data and never read it could fill the memory of a node.
 """
@@ -68,7 +68,7 @@ class RouteLimits:
     """Counts the responses of one node that clients have not read yet.
 
     limit: their largest total size, in bytes. Default: `MemoryPlan.responses`.
-    clock: returns seconds, to find clients that do not read.
+    clock: returns a monotonic time in seconds, to detect stalled clients.
 
     budgets, refusals: the memory for the node's requests, and what it has refused. They are here
         because all routes share this object. With a `limit`, the budgets do not follow the memory.
@@ -87,16 +87,16 @@ class RouteLimits:
         self._measured_at = -inf
 
     def check(self, name: str) -> 'Iterator[raft.Problem | raft.Gauge]':
-        """Yield the metrics and the problems of the node with that id; see `Node.add_check`."""
+        """Yield the limits' metrics and problems for `Node.add_check`. `name` is the node id."""
         yield raft.Gauge('request_memory_bytes', self.budgets.used)
         yield raft.Gauge('waiting_requests', self.budgets.waiting)
         yield from self.refusals.check(name)
 
     def has_room(self, size: int) -> bool:
         """Return whether another response of `size` bytes fits within the limit."""
-        if self._total + self._counted(size) > self._limit:
+        if self._total + self._capped_size(size) > self._limit:
             self._measure()
-        return self._total + self._counted(size) <= self._limit
+        return self._total + self._capped_size(size) <= self._limit
 
     def check_room(self, size: int) -> None:
         """Raise `Overloaded` if there is no room for `size` bytes. Up to `CHUNK_SIZE` always fit.
@@ -112,9 +112,9 @@ class RouteLimits:
 
     @contextmanager
     def reserve(self, size: int) -> Iterator[None]:
-        """Keep room for a response that is being made. Raises `Overloaded`, as `check_room`."""
+        """Reserve memory while a response is encoded. Raises `Overloaded` if there is none."""
         self.check_room(size)
-        counted = self._counted(size)
+        counted = self._capped_size(size)
         self._reserved += counted
         self._total += counted
         try:
@@ -129,7 +129,7 @@ class RouteLimits:
         if progress is None:
             progress = self._readers[reader] = _Progress(self._clock())
         progress.added += size
-        self._total += self._counted(size)
+        self._total += self._capped_size(size)
         if self._total > self._limit:
             self._measure()
 
@@ -146,12 +146,12 @@ class RouteLimits:
     def send_json(
         self, request: web.BaseRequest, chunks: Iterator[bytes], size: int
     ) -> web.Response:
-        """Return a response of `size` bytes, which are counted, and taken as the client reads."""
+        """Return a response that streams the chunks, and count its `size` bytes as unread."""
         body = _Body(chunks, size, request, 'application/json')
         self.add(body, size)
         return web.Response(body=body, content_type='application/json')
 
-    def _counted(self, size: int) -> int:
+    def _capped_size(self, size: int) -> int:
         return min(size, self._limit // 2)
 
     def _measure(self) -> None:
@@ -174,7 +174,7 @@ class RouteLimits:
                 self.refusals.add('responses')
                 reader.abort()
             else:
-                self._total += self._counted(unsent)
+                self._total += self._capped_size(unsent)
 
 
 class _Body(Payload):

@@ -73,7 +73,7 @@ class BackupFiles:
 
 
 def _file_of(backup: Stored) -> tuple[bytes, bytes]:
-    """Return a backup's file, like `Snapshot.data`, and its checksum. This blocks."""
+    """Return a backup file's content (spooled like `Snapshot.data`) and SHA-256. This blocks."""
     from consensual.storage.backup import write_backup  # noqa: PLC0415 - SQLite may be missing
 
     try:

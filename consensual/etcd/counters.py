@@ -1,4 +1,4 @@
-"""What the etcd API counts for `GET /metrics`; see `http.rest.prometheus` for the names."""
+"""The etcd API's counters for `GET /metrics`. `http.rest.prometheus` names the metrics."""
 
 from collections import Counter
 
@@ -20,12 +20,12 @@ _KINDS = {
 
 
 class MethodCounters:
-    """The calls of one method of gRPC.
+    """Counts and times the calls of one gRPC method.
 
     labels: the kind of the method, its service and its name.
     started: the number of calls that have started.
     handled: the number of calls that have ended, by status code.
-    durations: of the calls that have ended.
+    durations: a histogram of how long the ended calls took.
     """
 
     __slots__ = 'durations', 'handled', 'labels', 'started'
@@ -47,10 +47,10 @@ class MethodCounters:
 
 
 class Counters:
-    """The counters of one node.
+    """Counts the traffic of one node's etcd API.
 
-    methods: by their paths in gRPC.
-    received_bytes, sent_bytes: of the messages of gRPC.
+    methods: the counters of each gRPC method, by its path.
+    received_bytes, sent_bytes: the total sizes of the gRPC messages.
     failed_proposals: writes that were not applied, or whose outcome is unknown.
     """
 
@@ -61,7 +61,7 @@ class Counters:
     def method(
         self, path: str, has_many_requests: bool, has_many_responses: bool
     ) -> MethodCounters:
-        """Return the counters for a path such as `/etcdserverpb.KV/Put`. They are kept for good."""
+        """Return the counters for a path such as `/etcdserverpb.KV/Put`; create them if needed."""
         _, service, name = path.split('/')
         kind = _KINDS[has_many_requests, has_many_responses]
         return self.methods.setdefault(path, MethodCounters((kind, service, name)))

@@ -85,7 +85,7 @@ class Elections:
         return {'header': self._header(revision), 'key': responses.base64(entry.key)}
 
     async def unlock(self, value: Any) -> dict[str, Any]:
-        """Release the lock with a key."""
+        """Release a lock by deleting the key that `lock` returned."""
         key = _key_message(value).get('key')
         if not key:
             raise EtcdError(UNKNOWN, 'etcdserver: key is not provided')

@@ -1,4 +1,4 @@
-"""What a member can serve at this moment, and the health checks that report it.
+"""Tracks which requests a member can currently serve, and answers etcd's health checks.
 
 Without a majority, a member serves what needs only its own state, as in etcd. But it must have been
 up to date once since its start: until the log has been applied again, the state is empty or old.

@@ -76,7 +76,7 @@ class LargeResponse(dict[str, Any]):
 
 
 class KeyValues(Sequence[dict[str, str]]):
-    """The result of `responses.key_values`, of which each item is made when it is read."""
+    """A lazy form of `responses.key_values`, which converts each record when it is accessed."""
 
     def __init__(self, records: Mapping[str, str]) -> None:
         self._records = records
@@ -129,7 +129,7 @@ def encode_json(value: Any) -> Iterator[bytes]:
 
 
 def join_small(pieces: Iterable[bytes]) -> list[bytes]:
-    """Return the same data as chunks, because each one costs a frame or a system call."""
+    """Join small pieces into larger chunks, because each chunk costs a frame or a system call."""
     chunks = []
     chunk = b''
     for piece in pieces:

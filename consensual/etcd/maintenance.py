@@ -1,4 +1,4 @@
-"""The requests of operators: members, status, leadership, alarms and hashes.
+"""etcd's administrative requests: members, status, leadership, alarms and hashes.
 
 Each method takes the JSON value of a request, and returns the fields of the response.
 """
@@ -65,7 +65,7 @@ class Maintenance:
         self._hashing = Lock()  # each hash takes a slice of every loop iteration
 
     async def header(self) -> dict[str, str]:
-        """Return a header with this node's revision; without one if its state cannot be read."""
+        """Return a response header. It omits the revision if the node's state cannot be read."""
         revision = 0
         with suppress(errors.ConsensualError):
             revision = (await self._node.query('changes', {}, consistency='local'))['revision']
@@ -80,7 +80,7 @@ class Maintenance:
         return {}
 
     async def hash(self, _: Any) -> dict[str, Any]:
-        """Return the same hash as `hash_of_keys`. In etcd, it is that of the database's file."""
+        """Return the same hash as `hash_of_keys`. etcd hashes its database file instead."""
         fields = await self.hash_of_keys({})
         return {name: fields[name] for name in ('header', 'hash') if name in fields}
 
