@@ -67,6 +67,10 @@ class Reader(FakeTransport):
         connection.connection_made(self)
         await connection.ended
 
+    def get_write_buffer_size(self) -> int:
+        """Like a real transport, drop the buffer when the connection is aborted."""
+        return 0 if self.was_aborted else super().get_write_buffer_size()
+
     async def open_session(self) -> None:
         await until(lambda: self.protocol is not None)
         await self.send(OpenSession(next(self._numbers), 60.0))
