@@ -1,4 +1,4 @@
-"""Storages: they keep the data that a node needs after a restart.
+"""Storage backends, which keep the data that a node needs after a restart.
 
 `SQLiteStorage` is imported on first access, so `MemoryStorage` also works without SQLite.
 """

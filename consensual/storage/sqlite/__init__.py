@@ -1,4 +1,4 @@
-"""The storage in an SQLite file."""
+"""`SQLiteStorage`, which keeps a node's data in an SQLite file."""
 
 from typing import TYPE_CHECKING
 

@@ -74,7 +74,7 @@ def locked(path: Path) -> StorageLocked:
 
 
 def is_damage(error: sqlite3.Error) -> bool:
-    """Return whether an error of a query is caused by the content of the file."""
+    """Return whether a query failed because the file is damaged."""
     # 0: Python raised the error itself, because a text is not valid UTF-8.
     # SQLITE_ERROR: a table or a column is missing.
     code = _primary_code(error)
@@ -116,7 +116,10 @@ def to_storage_error(error: Exception, path: Path, doing: str) -> StorageError:
 
 
 def _is_refused_write(error: Exception) -> bool:
-    """Return whether a read-only file system can cause the error. SQLite does not name it."""
+    """Return whether a read-only file system could have caused the error.
+
+    SQLite has no specific code for this cause, so the caller must check the file system.
+    """
     if isinstance(error, sqlite3.Error):
         codes = sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY
         return _primary_code(error) in codes
@@ -159,7 +162,7 @@ def _why_not_opened(path: Path) -> str:
             return 'it is a directory; give the path of a file in it'
         if not is_directory(path.parent):
             return f'the directory {path.parent} does not exist; create it first'
-        # Not by opening the file: closing it would release the locks that this process has on it.
+        # Do not open the file to test access: closing it would release this process's locks on it.
         if is_file(path) and not os.access(path, os.R_OK):
             return f'{os.strerror(errno.EACCES)}; {advice}'
     except OSError as error:

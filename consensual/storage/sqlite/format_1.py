@@ -1,7 +1,7 @@
 """Reads and converts SQLite files in the old format 1, whose table `log` has a row for each entry.
 
 A node converts such a file when it loads it. Commands that only read a file do not convert it. See
-`schema` for the present format.
+`schema` for the current format.
 """
 
 import sqlite3
@@ -38,7 +38,7 @@ def _payload_of(kind: str, parameters: str) -> Payload:
 
 
 def convert(connection: sqlite3.Connection, stored: Stored | None) -> None:
-    """Convert the file to the present format, in one transaction.
+    """Convert the file to the current format, in one transaction.
 
     stored: all data of the file.
     """

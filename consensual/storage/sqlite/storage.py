@@ -27,25 +27,31 @@ from consensual.storage.sqlite.schema import PIECE_BYTES
 from consensual.storage.sqlite.writer import Database
 
 WAIT_LIMIT = 0.001
-"""Maximum seconds for which the event loop blocks on a small write, if the last one took less.
+"""Maximum seconds for which the event loop blocks to wait for a small write.
 
-Blocking is faster, because waking the loop from the thread takes about as long as a write to a fast
-disk. A slow or stalled disk blocks the loop only once, for this time, so heartbeats go on. A loop
-with several open storages never blocks, or their writes could not run at the same time."""
+The loop blocks only if the previous small write finished within this time. Blocking is faster,
+because waking the loop from the thread takes about as long as a write to a fast disk. A slow or
+stalled disk blocks the loop only once, for this time, so heartbeats continue. A loop with several
+open storages never blocks, or their writes could not run at the same time.
+"""
 
 SMALL_ENTRY = 512
-"""Maximum bytes of an entry on whose write the event loop blocks; see `WAIT_LIMIT`.
+"""The event loop blocks on a write (`WAIT_LIMIT`) only if its entry is at most this many bytes.
 
-A larger entry is probably a batch of commands, and then the event loop has other work to do."""
+A larger entry is probably a batch of commands, and then the event loop has other work to do.
+"""
 
 SLOW_WRITE, INLINE_PAUSE = 0.02, 10.0
-"""Seconds. After a small write that took `SLOW_WRITE`, there are no inline writes for
-`INLINE_PAUSE`. The thread's writes count, too, so a disk that stays slow blocks the loop once."""
+"""A small write that takes `SLOW_WRITE` seconds disables inline writes for `INLINE_PAUSE` seconds.
+
+Writes on the writer thread count, too, so a disk that stays slow blocks the loop only once.
+"""
 
 CHECK_INTERVAL = 1.0
 """Seconds without a write after which the thread checks that the files still exist.
 
-Systems have no portable event for that."""
+The thread polls, because there is no portable notification for a removed file.
+"""
 
 
 class Job:
@@ -103,7 +109,7 @@ class Job:
 
 
 Jobs = SimpleQueue[Job | None]
-"""The jobs of a thread. None ends the thread."""
+"""The job queue of a writer thread. None tells the thread to exit."""
 
 
 class SQLiteStorage:
@@ -280,7 +286,7 @@ class _Writer:
         self._is_quick = False
         self._slow_at = -inf  # when the last slow write ended
         self._in_use = self.database.in_use
-        # Numbers of jobs. The event loop changes the first one, the thread the second one.
+        # Job counters. Only the event loop changes `_submitted`, and only the thread `_started`.
         self._submitted = self._started = 0
         self._writers_of_loop = _open_writers.setdefault(get_running_loop(), WeakSet())
         self._writers_of_loop.add(self)
@@ -297,7 +303,8 @@ class _Writer:
 
     def shut_down(self) -> None:
         """Make the thread close the file and end, once all queued jobs are done."""
-        self._finalizer.detach()  # do not call it instead: in an exit handler, it does nothing
+        # Calling the finalizer would not be enough: it does nothing in an exit handler.
+        self._finalizer.detach()
         self._writers_of_loop.discard(self)
         self.jobs.put(None)
 
@@ -322,9 +329,15 @@ class _Writer:
         return job.future
 
     def can_write_inline(self) -> bool:
-        """Return whether the disk is fast, and a write would neither overtake nor await a job."""
+        """Return whether the event loop may perform a write itself.
+
+        The disk must be fast, and this must be the loop's only open storage. No job may be queued
+        or running, because the write would overtake the job or have to wait for it.
+        """
         return (
-            self._started == self._submitted  # first: a job is counted while it holds the lock
+            # Test this first. The thread takes the lock before it counts a job as started, so the
+            # next test cannot miss a running job.
+            self._started == self._submitted
             and not self._in_use.locked()
             and len(self._writers_of_loop) == 1
             and monotonic() - self._slow_at >= INLINE_PAUSE
@@ -342,7 +355,8 @@ class _Writer:
         else:
             future.set_result(None)
             if self.database.is_checkpoint_due:
-                self.submit(lambda: None)  # the thread makes it after any job
+                # Wake the thread, which runs a due checkpoint after each job.
+                self.submit(lambda: None)
         return future
 
     def _measure(self, work: Callable[[], None]) -> None:
@@ -381,7 +395,7 @@ class _Writer:
 
 
 def _check_and_close(database: Database) -> None:
-    database.check_files()  # the last chance to save the data of files without a name
+    database.check_files()  # the last chance to save the data if the files were unlinked
     database.close()
 
 

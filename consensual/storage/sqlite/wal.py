@@ -106,9 +106,9 @@ def restore_header(path: Path, page_size: int) -> None:
     """Write the header again if it is damaged and can be computed from the first frame.
 
     After a checkpoint has copied all frames into the main file, SQLite overwrites the log from its
-    start. It first writes a new header. If a power cut tears that write, SQLite takes the log for
-    an empty one, and the main file does not show whether it is complete without the log. The frames
-    still belong to the old header. So writing that header again undoes the torn write.
+    start. It first writes a new header. If a power cut tears that write, SQLite treats the log as
+    empty, and the main file does not show whether it is complete without the log. The frames still
+    belong to the old header. So writing that header again undoes the torn write.
 
     page_size: the page size of the database, in bytes.
 
@@ -145,13 +145,13 @@ def clear_torn_end(path: Path) -> None:
             file.seek(offset)
             file.write(bytes(_FRAME.size))  # without its salts, a frame is not current any more
         file.flush()
-        # Also without torn frames: the process may have been killed before its last sync. A power
-        # cut could then tear that transaction and keep the next one, which looks like damage.
+        # Sync even if no frame was torn: the process may have been killed before its last sync. A
+        # power cut could then tear that transaction and keep the next one, which looks like damage.
         sync(file.fileno())
 
 
 def reserve_frames(path: Path, count: int) -> None:
-    """Extend the log with zeros, unless so many further frames fit into it. Raises `OSError`.
+    """Extend the log with zeros as needed to make room for `count` more frames. Raises `OSError`.
 
     Only the process that has locked the database may call this, between two transactions.
     """
@@ -222,7 +222,7 @@ def _find_damage(file: BinaryIO) -> int | None:
 
 
 def _is_intact(frame: _Frame, sums: Sums, header: _Header) -> bool:
-    """Return whether a frame is current, and continues the checksum `sums` of the one before it."""
+    """Return whether a frame is current, and its checksum follows from the preceding `sums`."""
     return frame.is_current and frame.sums == _continue_sums(sums, frame.content, header.byte_order)
 
 
@@ -249,7 +249,7 @@ def _offsets_of_torn_frames(file: BinaryIO) -> list[int]:
 
 
 def _has_content(file: BinaryIO) -> bool:
-    """Return whether the rest of the file has anything but zeros, with which it is preallocated."""
+    """Return whether the rest of the file contains anything other than preallocated zeros."""
     while block := file.read(1 << 16):
         if any(block):
             return True
@@ -257,7 +257,7 @@ def _has_content(file: BinaryIO) -> bool:
 
 
 def _frames(file: BinaryIO, page_size: int, current_salts: list[int]) -> Iterator[_Frame]:
-    """Yield all frames of full length from the present position on, valid or not."""
+    """Yield all frames of full length from the current position on, valid or not."""
     number = 0
     while True:
         header = file.read(_FRAME.size)
@@ -275,7 +275,7 @@ def _frames(file: BinaryIO, page_size: int, current_salts: list[int]) -> Iterato
 def _has_second_transaction(frames: Iterator[_Frame], sums: Sums, header: _Header) -> bool:
     """Return whether a transaction ends among these frames, and a current frame follows it.
 
-    sums: the checksum before the first of them.
+    sums: the checksum before the first of the frames.
     """
     for frame in frames:
         if _ends_transaction(frame, sums, header):
