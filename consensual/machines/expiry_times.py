@@ -10,7 +10,7 @@ from math import inf
 from consensual.raft.sorted_keys import SortedKeys
 
 STEP = 1024
-"""Keys in one step of `ExpiryTimes.build`."""
+"""Number of keys that `ExpiryTimes.build` adds before it yields."""
 
 _LOWEST = -inf, ''
 

@@ -16,10 +16,10 @@ KEY_LIMIT = 1024
 """Maximum length of a key, in bytes of UTF-8."""
 
 REQUEST_LIMIT = 3 << 19
-"""Bytes of all keys and values for which a `base64_transaction` has room: 1.5 MiB, as in etcd."""
+"""Total bytes of keys and values that fit in a `base64_transaction`: 1.5 MiB, as in etcd."""
 
 ENCODED_LIMIT = REQUEST_LIMIT * 4 // 3 + (1 << 18)
-"""Bytes of JSON with so many keys and values as base64, and with the names of the fields."""
+"""Maximum size of a `base64_transaction` as JSON: `REQUEST_LIMIT` in base64, plus field names."""
 
 TTL_LIMIT = 1e9
 """Maximum time to live, in seconds: about 32 years."""

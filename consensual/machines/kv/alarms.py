@@ -1,11 +1,11 @@
-"""The alarms of a key-value store: marks in the replicated state that restrict it, as in etcd.
+"""Alarms, as in etcd: replicated flags that restrict what a key-value store accepts.
 
 An operator activates an alarm for a member. It restricts the whole store until it is disarmed:
 
-- `NOSPACE`: no put and no new lease. Reads, deletions and renewals go on.
+- `NOSPACE`: no put and no new lease. Reads, deletions and renewals still work.
 - `CORRUPT`: no read or write of keys, no compaction, and no lease is granted or revoked.
 
-A store that is full lists a `NOSPACE` without a member, too; see `Quota.is_exceeded`.
+A full store also reports a `NOSPACE` alarm, which has no member; see `Quota.is_exceeded`.
 """
 
 from collections.abc import Collection

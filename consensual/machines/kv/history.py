@@ -3,15 +3,16 @@
 See `store` for the terms "revision" and "record".
 
 The history is replicated state, so all nodes trim it alike. From protocol version 3 on, these rules
-decide what it keeps, the strongest first:
+decide what it keeps, in order of priority:
 
-1. With a quota, it has at most `HISTORY_SIZE` more than the space that the data leaves free. So it
-   gives way to the data, and a deletion, which frees as much as it adds, pushes nothing out.
-2. It keeps the changes of the last `GRACE` seconds, in up to `HISTORY_LENGTH` revisions. So a
-   watcher that is up to date gets a revision of any size.
-3. It keeps what its `Retention` says, within `LONGEST` changes and `SIZE_WITH_QUOTA` characters.
+1. With a quota, the history may use the unused part of the quota plus `HISTORY_SIZE`. So it shrinks
+   as the data grows. A deletion evicts nothing, because it frees as much quota as it adds history.
+2. It keeps the changes of the last `GRACE` seconds, in up to `HISTORY_LENGTH` revisions. So an
+   up-to-date watcher can fetch the next revision, however large it is.
+3. It keeps what its `Retention` says, up to `LONGEST` changes and `SIZE_WITH_QUOTA` characters.
 
-The numbers in this module decide outcomes of commands. A change needs a new protocol version.
+The outcomes of commands depend on this module's constants, so changing one needs a new protocol
+version.
 """
 
 from bisect import bisect_left, bisect_right
@@ -34,26 +35,26 @@ The size is the number of characters of the changed keys and of their previous r
 """
 
 SIZE_WITH_QUOTA = 1 << 27
-"""Replaces `HISTORY_SIZE` where a quota protects the memory. Any such history fits a snapshot."""
+"""Replaces `HISTORY_SIZE` if the store has a quota. A history of this size fits in a snapshot."""
 
 LONGEST = 200_000
-"""Changes that the history keeps at most, whatever its `Retention`: a read may scan them all."""
+"""Maximum number of changes that a `Retention` can keep, because a read may scan them all."""
 
 GRACE = 10.0
-"""Seconds that a watcher has to fetch a change before any limit but the quota drops it."""
+"""Grace period in seconds for watchers to fetch a change. Only the quota overrides it."""
 
 TRIMMED, TRIMMED_SIZE, TRIM_INTERVAL = 1000, 1 << 20, 1.0
-"""The history is trimmed again after so many changes, characters or seconds."""
+"""The next trim is due after this many new changes, new characters or seconds, respectively."""
 
 STEP = 20_000
 """Maximum number of changes that one command frees, or that one search indexes."""
 
-FEW = 100
+MAX_LINEAR_SCAN = 100
 """Up to this many changes are scanned one by one. More are looked up in `ChangeNumbers`."""
 
 
 class Retention(NamedTuple):
-    """How much history an operator wants: revisions or seconds. With neither, the default."""
+    """How much history to keep, in revisions or seconds. If both are 0, the defaults apply."""
 
     revisions: int = 0
     seconds: float = 0.0
@@ -68,7 +69,8 @@ class ChangeNumbers:
     The index is built lazily: `find` first adds the changes since its last call. So a write costs
     nothing here, and the index needs no memory unless a watcher is behind.
 
-    `_first`: the number of the first change in the list. `_end`: of the first one not yet indexed.
+    `_first`: the number of the first change in the list.
+    `_end`: the number of the first change that is not indexed yet.
     """
 
     __slots__ = '_end', '_first', '_keys', '_numbers'
@@ -81,7 +83,7 @@ class ChangeNumbers:
     def find(self, history: list[str], first: int, low: str, high: str | None) -> list[int] | None:
         """Return the positions of the changes of some keys in the history, in order.
 
-        first: the position from which on the changes are wanted.
+        first: the position at which the search starts.
         low, high: the keys, as for `SortedKeys.between`.
 
         Returns None if the range has so many keys that a scan of the history is at least as quick,
@@ -97,7 +99,7 @@ class ChangeNumbers:
             self._end += 1
         if indexed + STEP < len(history):
             return None
-        limit = (len(history) - first) // 4  # a key takes longer than a change in a scan
+        limit = (len(history) - first) // 4  # looking up a key costs more than scanning a change
         keys = [*islice(self._keys.between(low, high), limit)]
         if len(keys) == limit:
             return None
@@ -135,8 +137,8 @@ class ChangeHistory:
     Each change has an item in each of three lists. With one list of tuples, snapshots would take
     five times as long, and writes under load would take a third longer.
 
-    compacted_revision: changes before this revision were dropped; 0 if none were. The lists can
-        begin with some of them, until `free` has removed all.
+    compacted_revision: changes before this revision were dropped; 0 if none were. Dropped changes
+        stay at the start of the lists until `free` removes them.
     """
 
     __slots__ = (
@@ -155,13 +157,13 @@ class ChangeHistory:
         self._revisions: list[int] = []
         self._keys: list[str] = []
         # The record before each change, or None. The record after a change is not stored: it is the
-        # record before the next change of the same key, or else the key's present record.
+        # record before the next change of the same key, or else the key's current record.
         self._befores: list[str | None] = []
         self._size = 0
         self._numbers = ChangeNumbers()  # not in snapshots: each node makes its own
-        # Times of the cluster, each with the revision that the store had reached by then.
+        # Pairs of a cluster time and the revision that the store had reached by that time.
         self._marks: deque[tuple[float, int]] = deque()
-        self._due = 0.0, 0, 0  # the time, length and size from which `trim` has work
+        self._due = 0.0, 0, 0  # thresholds for the next `trim`: time, length and size
 
     def add(self, revision: int, key: str, before: str | None) -> None:
         """Add a change of a key, with the record that it had before."""
@@ -172,7 +174,7 @@ class ChangeHistory:
 
     @property
     def size(self) -> int:
-        """About how many bytes of memory it needs, in the measure of `Store.size`."""
+        """The history's estimated memory use in bytes, counted in the same way as `Store.size`."""
         return self._size + ITEM_SIZE * len(self._keys)
 
     def trim_as_protocol_2(self) -> None:
@@ -192,17 +194,17 @@ class ChangeHistory:
         return time >= due_time or len(self._keys) > length or self._size > size
 
     def trim(self, time: float, revision: int, retention: Retention, room: int | None) -> None:
-        """Drop the oldest revisions by the rules in the module's docstring.
+        """Drop the oldest revisions, as the quota, the grace period and the retention require.
 
-        time, revision: those of the store.
+        time, revision: the store's current time and revision.
         room: the bytes that the quota leaves free; None without a quota.
         """
         self._mark(time, revision, max(GRACE, retention.seconds))
-        if not self.has_leftovers:  # otherwise the size is that of dropped changes, too
+        if not self.has_leftovers:  # otherwise the size still includes dropped changes
             oldest = self._oldest_wanted(time, revision, retention, has_quota=room is not None)
             if room is not None:
                 excess = self.size - HISTORY_SIZE - max(0, room)
-                oldest = max(oldest, self._oldest_without(excess, ITEM_SIZE))
+                oldest = max(oldest, self._revision_that_frees(excess, ITEM_SIZE))
             if self._revisions and oldest > self._revisions[0]:
                 self.compact(oldest)
         self.free(STEP)
@@ -211,9 +213,9 @@ class ChangeHistory:
             self._due = 0.0, 0, 0
 
     def _mark(self, time: float, revision: int, seconds: float) -> None:
-        """Record the present revision. Forget the marks that `_reached_by` will not need.
+        """Record the current time and revision. Drop the marks that `_reached_by` will not need.
 
-        seconds: how far back it will look.
+        seconds: how far back `_reached_by` will look.
         """
         marks = self._marks
         if not marks or marks[-1][1] < revision:
@@ -231,8 +233,11 @@ class ChangeHistory:
     def _oldest_wanted(
         self, time: float, revision: int, retention: Retention, *, has_quota: bool
     ) -> int:
-        """Return the oldest revision to keep by the rules 2 and 3."""
-        oldest = self._oldest_without(
+        """Return the oldest revision to keep, regardless of how much of the quota is free.
+
+        The retention and the size limits apply, but the grace period overrides them.
+        """
+        oldest = self._revision_that_frees(
             self._size - (SIZE_WITH_QUOTA if has_quota else HISTORY_SIZE), 0
         )
         if retention.seconds:
@@ -244,10 +249,12 @@ class ChangeHistory:
             oldest = max(oldest, self._revisions[-length - 1] + 1)
         return min(oldest, max(self._reached_by(time - GRACE), revision - HISTORY_LENGTH) + 1)
 
-    def _oldest_without(self, excess: int, item_size: int) -> int:
-        """Return the revision of a compaction that frees `excess`, or at least `STEP` changes.
+    def _revision_that_frees(self, excess: int, item_size: int) -> int:
+        """Return the revision at which to compact in order to free `excess` bytes; 0 for none.
 
-        item_size: what each change counts in addition to its characters.
+        Looks at no more than `STEP` changes, so the compaction may free less.
+
+        item_size: the overhead of each change, in addition to its characters.
         """
         oldest = 0
         for revision, key, before in islice(
@@ -260,7 +267,7 @@ class ChangeHistory:
         return oldest
 
     def compact(self, revision: int) -> None:
-        """Drop the changes before that revision. `trim` or `free` must follow."""
+        """Mark the changes before `revision` as dropped. Call `trim` or `free` to remove them."""
         self.compacted_revision = revision
         self._due = (0.0, 0, 0)
 
@@ -270,7 +277,7 @@ class ChangeHistory:
         return bool(self._revisions) and self._revisions[0] < self.compacted_revision
 
     def free(self, limit: int | None = None) -> None:
-        """Remove up to `limit` of the changes that were dropped from the lists; None for all."""
+        """Remove up to `limit` dropped changes from the lists, or all of them if it is None."""
         dropped = bisect_left(self._revisions, self.compacted_revision)
         dropped = dropped if limit is None else min(dropped, limit)
         self._size -= _total_size(self._keys[:dropped], self._befores[:dropped])
@@ -288,16 +295,16 @@ class ChangeHistory:
         """Return the changes of a range of keys after a revision, in order.
 
         revision: the history must still have all changes after this revision.
-        records: the present records.
+        records: the current records.
         low, high: the range, as for `Store.keys`.
-        limit: the result ends with the revision in which it reaches so many changes.
+        limit: stop after this many changes, but never in the middle of a revision.
         """
         positions = self._find(bisect_right(self._revisions, revision), low, high)
         later: dict[str, str | None] = {}  # the record before the next change of each key
         if len(positions) > limit:
             last = self._revisions[positions[int(limit) - 1]]
             end = bisect_right(positions, last, key=self._revisions.__getitem__)
-            positions, later = positions[:end], self._first_befores(positions[end:])
+            positions, later = positions[:end], self._records_before(positions[end:])
         changes = []
         for position in reversed(positions):
             key = self._keys[position]
@@ -309,12 +316,12 @@ class ChangeHistory:
         return changes
 
     def replaced_since(self, revision: int, low: str, high: str | None) -> dict[str, str | None]:
-        """Return what the keys of a range were at a revision, if they have changed since."""
+        """Return the record at `revision` of each key in a range that has changed since then."""
         first = bisect_right(self._revisions, revision)
-        return self._first_befores(self._find(first, low, high))
+        return self._records_before(self._find(first, low, high))
 
-    def _first_befores(self, positions: Sequence[int]) -> dict[str, str | None]:
-        """Return the record before the first of these changes, for each of their keys."""
+    def _records_before(self, positions: Sequence[int]) -> dict[str, str | None]:
+        """Map each key that is changed at `positions` to its record before the earliest change."""
         keys = self._keys
         befores = self._befores
         return {keys[position]: befores[position] for position in reversed(positions)}
@@ -327,7 +334,7 @@ class ChangeHistory:
         """Return the list positions, from `first` on, of the changes of a range of keys."""
         if not low and high is None:
             return range(first, len(self._keys))
-        if len(self._keys) - first > FEW:
+        if len(self._keys) - first > MAX_LINEAR_SCAN:
             found = self._numbers.find(self._keys, first, low, high)
             if found is not None:
                 return found
@@ -337,7 +344,7 @@ class ChangeHistory:
     def snapshot(self) -> list[Any]:
         """Return a copy as JSON types."""
         changes = [self.compacted_revision, [*self._revisions], [*self._keys], [*self._befores]]
-        # Only `trim` sets marks. Without them, the value is as earlier protocol versions have it.
+        # Only `trim` sets marks. Without them, keep the format of earlier protocol versions.
         return [*changes, [*self._due], [*map(list, self._marks)]] if self._marks else changes
 
     @classmethod

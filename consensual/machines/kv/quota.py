@@ -1,4 +1,4 @@
-"""The quota of a key-value store: a limit of its size, beyond which it refuses to grow.
+"""The quota of a key-value store: a size limit beyond which it refuses to grow.
 
 The quota is a part of the replicated state, and only a command changes it. So all nodes refuse the
 same writes, whatever memory each of them has. `consensual serve` sends that command.
@@ -17,7 +17,10 @@ ITEM_SIZE = 150
 Outcomes of commands depend on it, so it must never change."""
 
 HEADROOM, LEAST_HEADROOM = 4, 1 << 20
-"""Data from before the first quota may grow by a quarter, and at least by so many bytes."""
+"""An automatic quota lets existing data grow by 1/`HEADROOM`, and by at least `LEAST_HEADROOM`.
+
+This applies to data that was written before the store had a quota; see `Quota.floor`.
+"""
 
 
 class QuotaExceeded(ConsensualError):
@@ -30,11 +33,11 @@ class QuotaExceeded(ConsensualError):
 
 
 class Quota(NamedTuple):
-    """A quota. All sizes are in the bytes of `Store.size`.
+    """A quota. All sizes are in bytes, as counted by `Store.size`.
 
     requested: the limit in the latest command.
-    floor: the least limit. It protects data from before the first quota, and never grows, or each
-        new leader would allow more.
+    floor: a lower bound for the limit, which leaves room for data that was written before the first
+        quota. It never grows, because otherwise each new leader would raise the limit.
     refused_at: the size of the store when it last refused a write; -1 if it has not.
     """
 
@@ -48,9 +51,9 @@ class Quota(NamedTuple):
         return max(self.requested, self.floor)
 
     def is_exceeded(self, size: int) -> bool:
-        """Return whether a store of that size is full: no space was freed since a refusal.
+        """Return whether the store is over its limit, or has not shrunk since it refused a write.
 
-        A write that is too large for a store that is half empty does not make it full.
+        A refusal does not count if the store was less than half full: that write was just too big.
         """
         return size > self.limit or self.limit // 2 <= self.refused_at <= size
 

@@ -6,13 +6,13 @@ from typing import Any
 from msgspec.json import encode
 
 LARGE_RESULT = 1 << 20
-"""A read whose records have more characters returns a `LargeResult`."""
+"""A read returns a `LargeResult` if its records have more than this many characters."""
 
 GROUP_SIZE = 1 << 16
 """About how many bytes of a response are encoded at a time."""
 
 KEY_SIZE = 150
-"""About how many bytes a response of etcd's API has for each key, in addition to the value."""
+"""Estimated bytes of overhead for each key in a response of etcd's API."""
 
 
 def measure(result: Mapping[str, Any]) -> tuple[int, int]:
@@ -49,7 +49,7 @@ class LargeResult(dict[str, Any]):
 
     @property
     def least_size(self) -> int:
-        """The JSON text has at least so many characters."""
+        """A lower bound for the length of the JSON text, in characters."""
         return measure(self)[1]
 
     def encode(self) -> Iterator[bytes]:
@@ -58,7 +58,7 @@ class LargeResult(dict[str, Any]):
 
 
 def _encode_result(result: Mapping[str, Any]) -> Iterator[bytes]:
-    pending = b'{'  # short texts go with the next piece
+    pending = b'{'  # short fragments are buffered, and yielded with the next piece
     for position, (name, value) in enumerate(result.items()):
         pending += (b',' if position else b'') + encode(name) + b':'
         if name == 'records':
@@ -76,7 +76,8 @@ def _encode_result(result: Mapping[str, Any]) -> Iterator[bytes]:
 
 
 def _encode_group(records: Mapping[str, str]) -> bytes:
-    # Unless it is ASCII, a str keeps its UTF-8 for good once msgspec has seen it. So pass a copy.
+    # Encoding a non-ASCII str with msgspec caches its UTF-8 form for as long as the str lives. Pass
+    # a copy, so that the stored records do not grow.
     return encode(
         {
             key: text if text.isascii() else text.encode('latin-1').decode('latin-1')
