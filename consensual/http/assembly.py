@@ -16,7 +16,9 @@ from consensual.tls import TLS
 def make_client_port(
     node: Node, bind: str, *, tls: TLS | None, client_token: Tokens, operator_token: Tokens
 ) -> Receiver:
-    """Return the port for clients and operators of a `Cluster` with another transport, unstarted.
+    """Return an unstarted `Receiver` for the clients and operators of a `Cluster`.
+
+    This is for a `Cluster` with a custom transport, so the receiver accepts no peers.
 
     Raises the errors of `Receiver`.
     """
@@ -56,7 +58,7 @@ def assemble(
     make_node: returns the node with that URL and sender.
     tls, peer_token: both are used for outgoing and for incoming connections.
     insecure_text: the message of `InsecureAddress`, which names the settings of the caller.
-    bind: `HOST:PORT` to listen on; None for those of the URL.
+    bind: `HOST:PORT` to listen on; None for the URL's host and port.
     receiver_options: further arguments of `Receiver`.
 
     Raises the errors of `make_node`, `Sender` and `Receiver`.

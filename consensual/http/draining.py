@@ -28,7 +28,7 @@ class RequestsInFlight:
     async def drain(self, timeout: float) -> None:
         """Reject new requests, and wait until those in progress are finished.
 
-        Rejected requests are not done, so they can safely be sent to another node.
+        Rejected requests have no effect, so they can safely be sent to another node.
         timeout: seconds to wait.
         """
         self._is_draining = True
@@ -44,7 +44,7 @@ class RequestsInFlight:
         # Only `GET /ready` is rejected, so that load balancers send no more requests here.
         is_reading = request.method in ('GET', 'HEAD')
         if self._is_draining and (not is_reading or request.path.endswith('/ready')):
-            from consensual.etcd import api as etcd  # noqa: PLC0415 - not before it is needed
+            from consensual.etcd import api as etcd  # noqa: PLC0415 - imported lazily
 
             # Clients of etcd switch to another node only if the error has etcd's code. Otherwise
             # Patroni, which uses etcd for PostgreSQL failover, would stop its database.

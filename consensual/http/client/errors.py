@@ -2,8 +2,9 @@
 
 See `consensual.raft.errors` for all other errors.
 
-A node knows only one attempt of a call, so its text names that attempt's timeout and outcome. The
-patterns below are the phrases in which all releases do so.
+A node knows only one attempt of a call, so its error message states that attempt's timeout and
+outcome. The patterns below match those phrases in every release, so that the client can correct
+them.
 """
 
 import re
@@ -38,7 +39,7 @@ class ResultTooLarge(ConsensualError):
 
 
 def with_timeout_of_call(error: ConsensualError, timeout: float) -> ConsensualError:
-    """Return the last error of a call that has run out of time, with that call's timeout."""
+    """Return a timed-out call's last error, reworded to state the timeout of the whole call."""
     if not isinstance(error, ClusterError | OutcomeUnknown):
         return error
     text, count = _TIMEOUT.subn(rf'\1 {timeout:g} s', str(error), count=1)

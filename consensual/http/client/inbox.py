@@ -3,8 +3,9 @@
 A command takes about 16 µs to decode and admit. If 40 clients send 2,000 each, a leader that
 handled them as they arrive would send no heartbeat for over a second, and be deposed.
 
-A message is handled at once until a *slice* is used up. Further ones wait in the `Inbox` of their
-connection, in order. The inboxes then take turns, for one slice in each iteration.
+Messages are handled immediately until a time slice is used up. Later messages wait in the `Inbox`
+of their connection, in order. The inboxes are then served round-robin, for one slice in each
+iteration.
 """
 
 from asyncio import get_running_loop
@@ -19,11 +20,14 @@ SLICE_TIME = 0.005
 """Seconds of handling messages after which a slice ends."""
 
 SLICE_REQUESTS = 512
-"""Requests after which a slice ends. They cause further work later, which cannot be timed here."""
+"""Maximum requests in a slice. Requests cause later work, which `SLICE_TIME` does not cover."""
 
 INBOX_LIMIT = 1 << 17
-"""Bytes in an inbox above which its connection is not read. A client's window of small commands
-fits: how long a request has waited in the kernel is unknown, so its refusal could come too late."""
+"""Backpressure: a connection is not read while its inbox holds more than this many bytes.
+
+A client's full window of small commands fits. The node cannot tell how long a request has waited in
+the kernel's buffer, so it could refuse such a request too late.
+"""
 
 MESSAGE_OVERHEAD = 128
 """Approximate bytes of memory that a waiting message needs in addition to its data."""
@@ -36,7 +40,7 @@ class _Message(NamedTuple):
 
 
 class Inbox:
-    """The messages of one connection that wait for their turn.
+    """The queue of one connection's messages that have not been handled yet.
 
     handle: takes a message and the seconds for which it has waited. Returns the number of its
         requests, or raises `InvalidFrame`.
@@ -52,13 +56,13 @@ class Inbox:
         return len(self._messages)
 
     def add(self, data: bytes) -> None:
-        """Keep the message that the connection has just received."""
+        """Queue the message that the connection has just received."""
         claim = self._connection.take_claim()
         self._messages.append(_Message(data, get_running_loop().time(), claim))
         self._add_size(len(data) + MESSAGE_OVERHEAD)
 
     def handle_next(self) -> int:
-        """Handle the oldest message, unless the connection has ended. Count its requests."""
+        """Handle the oldest message if the connection is open; return its number of requests."""
         message = self._messages.popleft()
         self._add_size(-len(message.data) - MESSAGE_OVERHEAD)
         if message.claim is not None:
@@ -71,7 +75,7 @@ class Inbox:
             self._connection.reject(error)
             return 0
         except BaseException:
-            self._connection.abort()  # as asyncio does for a message that has not waited
+            self._connection.abort()  # as asyncio does if the message is handled immediately
             raise
 
     def _add_size(self, size: int) -> None:
@@ -82,18 +86,19 @@ class Inbox:
 class Inboxes:
     """Decides when the messages of the clients of one node are handled.
 
-    clock: returns seconds; see `QueryBudget`.
+    clock: returns the time in seconds, to measure how long handling takes; see `QueryBudget`.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._waiting: deque[Inbox] = deque()  # exactly those with messages, the next one first
-        self._is_slice_over = False  # then `_run_slice` is scheduled; otherwise no message waits
+        self._waiting: deque[Inbox] = deque()  # all non-empty inboxes, in round-robin order
+        # If true, `_run_slice` is scheduled. If false, all inboxes are empty.
+        self._is_slice_over = False
         self._seconds = 0.0
         self._requests = 0
 
     def receive(self, inbox: Inbox, data: bytes) -> None:
-        """Handle a message now, or in its turn. Raises `InvalidFrame`."""
+        """Handle a message now, or queue it if the slice is used up. Raises `InvalidFrame`."""
         if self._is_slice_over:
             if not inbox:
                 self._waiting.append(inbox)
@@ -118,7 +123,9 @@ class Inboxes:
             if len(inbox) > 1:
                 self._waiting.append(inbox)
             began_at = self._clock()
-            requests = SLICE_REQUESTS  # after an exception, the others go on in the next slice
+            # If the handler raises, end the slice, so that the next one is scheduled for the other
+            # inboxes.
+            requests = SLICE_REQUESTS
             try:
                 requests = inbox.handle_next()
             finally:

@@ -13,7 +13,7 @@ WATCH_LIMIT = WINDOW // 2
 
 
 SHORTEST_READ = 0.5
-"""Seconds in which an interrupted watch may reach another node, even if its timeout is used up."""
+"""Minimum seconds for an interrupted watch to reach another node, even past its timeout."""
 
 
 class ClientWatches:
@@ -26,10 +26,10 @@ class ClientWatches:
     async def next_result(
         self, name: str, text: str, seen: str, timeout: float, *, kind: WaitKind
     ) -> str:
-        """Wait for another result; see `NextResult`.
+        """Wait until the result's digest differs from `seen`, and return it; see `NextResult`.
 
-        A watch that waits has no deadline, and is not retried. After a problem, the present result
-        is read instead, as any query is: with retries, for the rest of the timeout.
+        A watch that waits has no deadline, and is not retried. If it is interrupted, the current
+        result is read instead, as any query is: with retries, for the rest of the timeout.
         """
         check_name(name)
         if not seen:

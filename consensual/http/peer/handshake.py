@@ -20,8 +20,8 @@ a, and B makes b, which is also called the challenge.
   cannot be replayed.
 - A proves first. B sends nothing that depends on the token before it has checked that proof.
 - A checks the proof of B before it sends a message.
-- While the token is replaced, a node has two. A uses its first one. B accepts a proof of either,
-  and proves the same one.
+- During a rotation, a node has two tokens. A uses its first token. B accepts a proof of either
+  token, and uses that same token for its own proof.
 
 The messages that follow are neither encrypted nor signed. Use TLS if an attacker could read or
 change them. An attacker who has seen a proof can test guesses of the token offline, so use a long

@@ -1,4 +1,4 @@
-"""`GET /backup`: sends the state that the cluster replicates, and receives it.
+"""The server and client sides of `GET /backup`, which downloads the replicated state.
 
 The body is one line of JSON (a `raft.Stored` with empty snapshot data), then the raw snapshot data.
 """
@@ -55,7 +55,7 @@ class Backups:
             data = backup.snapshot.data
             response = web.StreamResponse(headers={'Content-Type': 'application/octet-stream'})
             response.content_length = len(head) + len(data)
-            with suppress(OSError):  # the client sees that the body is shorter than its length
+            with suppress(OSError):  # the client will notice that the body is truncated
                 await write_chunk(request, response, head, self._send_timeout)
                 loop, chunks = get_running_loop(), chunks_of(data)
                 while chunk := await loop.run_in_executor(own_threads, next, chunks, b''):

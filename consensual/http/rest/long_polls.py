@@ -1,4 +1,4 @@
-"""Interrupts the REST queries that wait for changes to keys, so that they delay no shutdown."""
+"""Interrupts REST long polls for key changes, so that they do not delay a shutdown."""
 
 from asyncio import Timeout, get_running_loop
 from asyncio import timeout as time_limit

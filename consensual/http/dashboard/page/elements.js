@@ -1,4 +1,4 @@
-// Builds elements. Texts never become markup.
+// DOM helpers. Text is never interpreted as HTML.
 
 import { setText } from './words.js';
 
