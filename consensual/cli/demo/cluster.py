@@ -48,7 +48,7 @@ class ToyNode:
         self._network = network
         self._heartbeat = heartbeat
         self._node: Node | None = None
-        self._shutdowns: list[asyncio.Task[None]] = []  # of the killed nodes
+        self._shutdowns: list[asyncio.Task[None]] = []  # tasks that stop killed `Node`s
         # `start` sets these attributes.
         self._sender: WireSender
         self._receiver: WireReceiver
@@ -83,7 +83,8 @@ class ToyNode:
     def kill(self) -> None:
         """Stop the node at once, as a power cut does: it sends nothing more; only its disk is kept.
 
-        Its tasks end in the background; see `close`. Raises `NodeStopped` if it is down.
+        The node's tasks end in the background, and `close` awaits them. Raises `NodeStopped` if
+        the node is already down.
         """
         node = self.node
         self._node = None
@@ -103,7 +104,7 @@ class ToyCluster:
     """The nodes and the network between them.
 
     size: number of nodes at the start. heartbeat: interval of heartbeats, in seconds.
-    nodes: all nodes by name, also those that are detached or down.
+    nodes: all nodes by name, including those that are detached or down.
 
     Start the nodes, then call `form`.
     """
@@ -153,7 +154,7 @@ class ToyCluster:
         return max(members, key=lambda s: (s.term, s.role == 'leader', s.last_index), default=None)
 
     def members(self) -> list[ToyNode]:
-        """Return the voters and learners, also those that are down."""
+        """Return the voters and learners, including those that are down."""
         status = self.latest_status()
         urls = {*status.voters, *status.learners} if status is not None else set()
         return [toy for toy in self.nodes.values() if toy.url in urls]

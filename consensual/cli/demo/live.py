@@ -30,7 +30,7 @@ ROLES = {
 """Text and style of each role."""
 
 TABLE_WIDTH = 78
-"""In characters."""
+"""Width of the table of nodes, in characters."""
 
 
 class LiveView:
@@ -58,7 +58,7 @@ class LiveView:
 
 
 def picture(demo: Demo) -> Padding:
-    """Return the table of the nodes and the progress bar, with their present values."""
+    """Return the table of the nodes and the progress bar, with their current values."""
     table = Table(width=TABLE_WIDTH, box=None, pad_edge=False, header_style='dim')
     table.add_column('node', ratio=3)
     table.add_column('role', ratio=3)

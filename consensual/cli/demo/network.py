@@ -20,13 +20,13 @@ LATENCY = 0.15
 """Default latency of a message, one way, in seconds."""
 
 LATENCY_LIMIT, LOSS_LIMIT = 0.6, 0.5
-"""The largest latency, in seconds, and the largest share of lost messages that the page can set."""
+"""Maximum latency (in seconds) and message loss rate that the user can set on the page."""
 
 JITTER = 0.2
-"""The latency of each message varies at random by up to this share."""
+"""The latency of each message varies randomly by up to this fraction."""
 
 MESSAGES_KEPT = 512
-"""Number of messages that are recorded: the last ones."""
+"""Number of recent messages that the network keeps for the page to draw."""
 
 Fate = Literal['delivered', 'lost', 'cut']
 """What happens to a message. 'cut': its sender and its receiver are cut off from each other."""
@@ -42,7 +42,7 @@ class MessageInFlight(Struct, frozen=True, array_like=True, gc=False):
     is_yes: whether a reply is positive, such as a granted vote; True for requests.
     sender, receiver: names of nodes.
     seconds: latency of this message.
-    fate: see `Fate`.
+    fate: whether the message is delivered, lost, or blocked by a partition.
     """
 
     number: int
@@ -58,7 +58,7 @@ class MessageInFlight(Struct, frozen=True, array_like=True, gc=False):
 class Network:
     """Carries the messages of all nodes.
 
-    latency: seconds, one way. loss: the share of messages that are lost.
+    latency: seconds, one way. loss: the fraction of messages that are lost.
     isolated: names of the nodes that are cut off. They can reach each other, but not the rest.
     receiving: the nodes that receive messages, by name. A crashed node is not in it.
     """
@@ -124,7 +124,7 @@ class WireSender(Sender):
     """Sends the messages of one node over the network.
 
     name: name of the node.
-    urls: see `Sender`; the node sets them.
+    urls: the URLs to which messages may be sent. The node keeps them up to date.
     """
 
     def __init__(self, name: str, network: Network) -> None:
@@ -152,7 +152,8 @@ class WireSender(Sender):
         except ConsensualError as error:
             raise ReceiverUnavailable(f'{receiver} did not reply: {error}') from error
         if self._network.receiving.get(receiver) is not endpoint:
-            # The reply may acknowledge entries that were written after the crash, so they are lost.
+            # The receiver has crashed, so drop its reply. The reply could acknowledge entries that
+            # were written after the crash, and are therefore not on the receiver's disk.
             raise ReceiverUnavailable(f'{receiver} stopped before it replied')
         is_yes = _is_yes(reply)
         await self._network.carry(receiver, self._name, kind_name, is_reply=True, is_yes=is_yes)

@@ -21,7 +21,7 @@ HEARTBEAT = 0.05
 """Interval of heartbeats, in seconds."""
 
 PACED_SHARE, PACED_SECONDS = 0.7, 7.0
-"""The share of the lines that is sent slowly, during the failures, and how long that takes."""
+"""The fraction of the lines sent slowly while faults are injected, and that phase's duration."""
 
 WRITERS = 32
 """Number of tasks that send lines at the same time; at full speed, eight times as many."""
@@ -49,12 +49,12 @@ class Demo:
 
     lines: the text to replicate. Lines are identified by their position in it.
     size: number of nodes at the start.
-    display: see `Display`.
+    display: shows the run, either as plain lines or as a live table.
 
     write_targets: the nodes that writers send lines to.
     acknowledged: numbers of the lines whose command succeeded.
-    failed: errors by the number of the line.
-    failovers: pairs of a cause, and the seconds that passed until a new leader worked.
+    failed: error messages by line number.
+    failovers: for each change of leader, its cause and its duration in seconds.
     under_way: for each node, the number of lines that were sent to it and have no result yet.
     pace: average seconds between two lines; None for full speed.
     """
@@ -193,7 +193,7 @@ class Demo:
         )
 
     async def write(self, end: int) -> None:
-        """Replicate the next lines, up to the one before `end`, through all nodes in turn.
+        """Replicate lines up to index `end` (exclusive), sending them to the nodes round-robin.
 
         Several tasks run this method at the same time, and share the counter `next_line`.
         """
@@ -210,7 +210,8 @@ class Demo:
             finally:
                 self.under_way[toy] -= 1
             if self.pace is not None and self.next_line < end:
-                # At most 1 s, also if there are few lines: `time_failover` waits for the next one.
+                # Cap the pause at 1 s. `time_failover` waits for the next acknowledged line, so the
+                # long pauses of a short input would inflate the measured failover time.
                 await asyncio.sleep(min(1.0, self.pace * WRITERS))
 
     async def show_progress(self) -> None:

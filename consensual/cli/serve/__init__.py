@@ -1,4 +1,8 @@
-"""`serve`: runs a node as a process. Only here does the library configure a process."""
+"""`serve`: runs a node as a standalone process.
+
+Unlike an embedded node, `serve` owns its process, so it configures logging, signal handlers,
+resource limits and the memory allocator.
+"""
 
 from consensual.cli.serve.main import add_to
 

@@ -35,7 +35,10 @@ def protect_streams() -> None:
 
 
 class _LossyStream:
-    """A text stream that ignores write errors. `ValueError`: it is closed, or cannot encode."""
+    """A text stream that ignores write errors.
+
+    These include `ValueError`, which a stream raises if it is closed or cannot encode the text.
+    """
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -60,7 +63,7 @@ class _LossyStream:
 def set_up_logging(*, is_json: bool) -> None:
     """Log to standard error, as text or as one JSON object per line."""
     handler = CountingHandler(sys.stderr)
-    handler.addFilter(make_safe)  # also the records of other packages and of the state machine
+    handler.addFilter(make_safe)  # also sanitise records from the application and other packages
     if is_json:
         handler.setFormatter(JsonFormatter())
     else:
@@ -83,7 +86,7 @@ class _Counter:
 
 
 class CountingHandler(logging.StreamHandler[TextIO]):
-    """Writes the first few occurrences of a repeated message, and later their number.
+    """Rate-limits repeated messages: writes the first few occurrences, and later a total count.
 
     Otherwise a client could fill the disk by sending many invalid requests, each of which is
     logged. There is no timer: the number is written when any message arrives after `PERIOD`.
@@ -91,7 +94,7 @@ class CountingHandler(logging.StreamHandler[TextIO]):
 
     def __init__(self, stream: TextIO) -> None:
         super().__init__(stream)
-        # By logger and text; the counter that started first comes first.
+        # Keyed by logger name and message text, oldest counter first.
         self._counters: OrderedDict[tuple[str, str], _Counter] = OrderedDict()
         self._counters_by_call_site: Counter[tuple[str, int]] = Counter()
 
@@ -119,7 +122,10 @@ class CountingHandler(logging.StreamHandler[TextIO]):
         return None
 
     def _find_counter(self, record: logging.LogRecord, text: str, now: float) -> _Counter:
-        """Return the counter of a message, or one for all further messages from the same line."""
+        """Return the counter for a message, creating it if necessary.
+
+        Once a call site in this package has `SIMILAR_LIMIT` counters, its new messages share one.
+        """
         fields = {name: getattr(record, name) for name in ('name', 'levelno', 'levelname')}
         new = _Counter(fields, text, (record.pathname, record.lineno), now)
         key = record.name, text

@@ -13,7 +13,7 @@ from consensual.cli.demo.network import name_of, names_of
 from consensual.raft import NodeStatus
 
 EVENTS_KEPT = 200
-"""Number of events that are kept for pages opened later: the last ones."""
+"""Number of recent events that are kept, so that a page opened later can show them."""
 
 
 class Event(Struct, frozen=True, gc=False):
@@ -31,7 +31,7 @@ class Event(Struct, frozen=True, gc=False):
 
 
 class Events:
-    """The last events, oldest first.
+    """The most recent events, oldest first.
 
     count: the number of events so far, including those that are not kept any more.
     """

@@ -10,7 +10,7 @@ from consensual.raft import Entry, NodeStatus, Stored, records
 from consensual.raft.records import Command, NoOp, OpenSession, payload_count, split
 
 ENTRIES_SHOWN = 40
-"""Number of entries that the page gets of each log: the last ones."""
+"""Number of entries from the end of each node's log that are sent to the page."""
 
 
 class ShownEntry(Struct, frozen=True, array_like=True, gc=False):
@@ -28,7 +28,7 @@ class ShownEntry(Struct, frozen=True, array_like=True, gc=False):
 
 
 def picture(controls: Controls) -> dict[str, Any]:
-    """Return the picture, made of types that msgspec can encode."""
+    """Return the state of the nodes and the network for the page, ready for encoding as JSON."""
     cluster = controls.cluster
     leader = cluster.leader()
     latest = cluster.latest_status()
@@ -47,7 +47,7 @@ def picture(controls: Controls) -> dict[str, Any]:
 
 
 def _node_picture(toy: ToyNode, latest: NodeStatus | None) -> dict[str, Any]:
-    """Return the picture of one node. `latest` is the status with the latest membership."""
+    """Return one node's state for the page. `latest` is the status with the latest membership."""
     status = toy.status
     stored = toy.disk.copy_after_crash().load()
     is_learner = latest is not None and toy.url in latest.learners
@@ -65,7 +65,10 @@ def _node_picture(toy: ToyNode, latest: NodeStatus | None) -> dict[str, Any]:
 
 
 def _entry_at(index: int, status: NodeStatus, stored: Stored | None) -> int:
-    """Return the log entry at an index of a status, which counts the commands of a batch."""
+    """Convert an index from a `NodeStatus` to the index of the stored log entry.
+
+    The two differ because a status counts each command, whereas one entry can hold a batch.
+    """
     if stored is None or not index:
         return 0
     position = len(stored.entries)
