@@ -1,1 +1,4 @@
-"""Invariants of Raft, and the checker that tests them each time a node has processed events."""
+"""Invariants of Raft and of state machines, and the checker that tests them in a simulation.
+
+Raft's invariants are checked each time a node has processed events.
+"""

@@ -1,1 +1,1 @@
-"""Calls that wait for the leader: commands, reads and membership changes. Start with `base`."""
+"""A node's pending calls: commands, reads, watches and membership changes. Start with `base`."""
