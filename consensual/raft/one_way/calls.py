@@ -9,9 +9,10 @@ by a timer, so a slow link is not flooded with copies.
 import asyncio
 from contextlib import suppress
 from functools import lru_cache, partial
-from math import ceil
+from math import ceil, inf
 from secrets import token_hex
 from typing import Any
+from weakref import WeakValueDictionary
 
 from yarl import URL
 
@@ -49,6 +50,9 @@ MAX_REQUESTS_SIZE, REQUEST_OVERHEAD = 64 << 20, 8 << 10
 REPLY_TIMEOUT = 30.0
 """Seconds after which the attempt to send a reply is given up."""
 
+MAX_INITIAL_SILENCE = 4.0
+"""Seconds of sending after which a transport that has never received a packet logs a warning."""
+
 ID_SIZE = 12
 """Random bytes in the id of a call or a message. A counter would repeat after a restart."""
 
@@ -73,6 +77,9 @@ class Calls:
         self._link = Link(channel, node.url, self.inbox.put, warn)
         self._reassembly = Reassembly(partial(self._report_overflow, 'incomplete messages'))
         self._answers: dict[str, asyncio.Future[Message]] = {}  # by the id of the outgoing call
+        self._round_locks: WeakValueDictionary[URL, asyncio.Lock] = WeakValueDictionary()
+        self._first_request_at = inf
+        self._expects_first_packet = True
         self._handlers = Tasks(warn)  # one for each incoming call
         self._requests_size = 0  # of the incoming calls, including the overhead
         self._url_of = lru_cache(maxsize=256)(partial(_parse_origin, own=node.url))
@@ -96,6 +103,8 @@ class Calls:
         """Send a request, and return the content of its reply. Raises `ReceiverUnavailable`."""
         if not self.is_running:
             raise ReceiverUnavailable(STOPPED)
+        if self._expects_first_packet:
+            self._warn_if_nothing_arrives()
         request = Message(kind, token_hex(ID_SIZE), self._origin, content)
         answered = self._answers[request.call] = self._loop.create_future()
         try:
@@ -143,11 +152,9 @@ class Calls:
         missing = [*range(min(count, packets.MAX_LISTED_PIECES))]
         stalls = 0
         while missing:
-            # Queue one piece at a time, so that heartbeats can overtake the message.
-            with suppress(ReceiverUnavailable):  # a failed write ends only this round
-                for index in missing[: ceil(ROUND_SIZE / size)]:
-                    packet = Packet(name, index, count, text[index * size : (index + 1) * size])
-                    await self._link.write(url, packets.encode_packet(packet))
+            indexes = missing[: ceil(ROUND_SIZE / size)]
+            pieces = [Packet(name, it, count, text[it * size : (it + 1) * size]) for it in indexes]
+            await self._write_round(url, pieces)
             reply = await self.call(url, MISSING, [name, count])
             previous, missing = missing, packets.parse_missing_reply(reply, count)
             stalls = stalls + 1 if missing == previous else 0
@@ -161,11 +168,31 @@ class Calls:
             if stalls:  # the peer's buffer may be full, or the question overtook the pieces
                 await asyncio.sleep(MIN_RETRY_DELAY * stalls)
 
+    async def _write_round(self, url: URL, pieces: list[Packet]) -> None:
+        # Queue only one piece at a time for each peer, so that heartbeats can overtake. Concurrent
+        # rounds would also write faster than the peer reads, and overflow its buffer.
+        async with self._round_locks.setdefault(url, asyncio.Lock()):
+            with suppress(ReceiverUnavailable):  # a failed write ends only this round
+                for piece in pieces:
+                    await self._link.write(url, packets.encode_packet(piece))
+
+    def _warn_if_nothing_arrives(self) -> None:
+        now = self._loop.time()
+        self._first_request_at = min(self._first_request_at, now)
+        if now - self._first_request_at >= MAX_INITIAL_SILENCE:
+            self._expects_first_packet = False  # warn only once
+            self._warn(
+                'is sending, but has not received any packet',
+                'check that the other nodes are running, and that each packet reaches read() or '
+                'deliver(). On a stream, end each packet with a newline',
+            )
+
     # Receiving.
 
     def _handle_packet(self, data: bytes) -> None:
         if not self.is_running:
             return
+        self._expects_first_packet = False
         try:
             text = self._reassembly.add(packets.parse_packet(data), self._loop.time())
             if text is not None:

@@ -379,7 +379,27 @@ class UsesAnEventLoopOfItsOwn(SocketReceiver):
         writer.write(json.dumps([number, reply]).encode() + b'\n')
 
 
+class SubscribesOnlyOnce(SocketReceiver):
+    """Each message passes a connection that `start` has opened, as if to a broker."""
+
+    async def start(self) -> None:
+        with socket.create_server(('127.0.0.1', 0)) as broker:
+            self.inbox, subscription = await asyncio.open_connection(*broker.getsockname())
+            _, self.publisher = await asyncio.open_connection(sock=broker.accept()[0])
+        self.writers |= {subscription, self.publisher}
+        self.lock = asyncio.Lock()
+        await super().start()
+
+    async def answer(self, *arguments: Any) -> None:
+        with suppress(OSError):
+            async with self.lock:
+                self.publisher.write(b'!')
+                if await self.inbox.read(1):
+                    await super().answer(*arguments)
+
+
 MISTAKES: list[tuple[Any, str, str]] = [
+    (SubscribesOnlyOnce, 'lost_connection_of_a_receiver_is_replaced', 'went deaf'),
     (AcceptsFourMebibytes, 'largest_message_arrives_unchanged', 'raise the limit'),
     (MixesLargeMessages, 'large_messages_can_be_sent_at_the_same_time', 'same time'),
     (

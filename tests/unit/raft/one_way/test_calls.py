@@ -169,3 +169,22 @@ async def test_only_unanswered_requests_are_limited(key, expected):
             a.deliver(packet)
             await asyncio.sleep(0.1)
         assert len(a.node.arrived) == expected
+
+
+async def test_rounds_to_one_peer_are_not_interleaved():
+    async with Network() as network:
+        a, _ = await network.add(A), await network.add(B)
+        await asyncio.gather(*(a.call(B, text='x' * 14_000, reply={}) for _ in range(3)))
+        assert len({packet.split()[1] for packet in a.written[:11]}) == 1
+
+
+@pytest.mark.parametrize('is_deaf', [False, True])
+async def test_transport_that_has_never_received_a_packet_warns_once(is_deaf, caplog):
+    async with Network() as network:
+        a, _ = await network.add(A), await network.add(B)
+        if not is_deaf:
+            await a.call(B)
+        for _ in range(5):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(a.call(B, hang=True), 40)
+    assert caplog.text.count('not received any packet') == is_deaf

@@ -197,3 +197,20 @@ async def test_wrong_use_is_explained():
     a.packet_size = 999
     with pytest.raises(InvalidParameters, match='packet_size'):
         await a.start()
+
+
+async def test_methods_that_never_wait_may_be_plain_functions(caplog):
+    class Plain(Wire):
+        def open(self, url):
+            self.network.transports[url] = self
+
+        def write(self, url, data):
+            self.network.carry(url, data)
+
+        def close(self):
+            pass
+
+    async with Network() as network:
+        a = await network.add(A, Plain)
+        assert await a.call(A) == {}
+    assert caplog.messages == []
