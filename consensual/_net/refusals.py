@@ -1,4 +1,4 @@
-"""Counts the requests that a node refuses at its limits, for its metrics and health checks."""
+"""Counts the requests and connections refused at a node's limits, for its metrics and problems."""
 
 from collections.abc import Callable, Iterator, Mapping
 from math import inf

@@ -112,7 +112,7 @@ class RouteLimits:
 
     @contextmanager
     def reserve(self, size: int) -> Iterator[None]:
-        """Reserve memory while a response is encoded. Raises `Overloaded` if there is none."""
+        """Reserve memory while a response is encoded. Raises `Overloaded` as `check_room` does."""
         self.check_room(size)
         counted = self._capped_size(size)
         self._reserved += counted

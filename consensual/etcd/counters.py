@@ -61,7 +61,10 @@ class Counters:
     def method(
         self, path: str, has_many_requests: bool, has_many_responses: bool
     ) -> MethodCounters:
-        """Return the counters for a path such as `/etcdserverpb.KV/Put`; create them if needed."""
+        """Return the counters for a path such as `/etcdserverpb.KV/Put`; create them if needed.
+
+        Counters are never removed.
+        """
         _, service, name = path.split('/')
         kind = _KINDS[has_many_requests, has_many_responses]
         return self.methods.setdefault(path, MethodCounters((kind, service, name)))

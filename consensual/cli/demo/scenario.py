@@ -54,7 +54,8 @@ class Demo:
     write_targets: the nodes that writers send lines to.
     acknowledged: numbers of the lines whose command succeeded.
     failed: error messages by line number.
-    failovers: for each change of leader, its cause and its duration in seconds.
+    failovers: for each failover that the demo provokes, its cause and the seconds until the new
+        leader worked.
     under_way: for each node, the number of lines that were sent to it and have no result yet.
     pace: average seconds between two lines; None for full speed.
     """

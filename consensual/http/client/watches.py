@@ -13,7 +13,10 @@ WATCH_LIMIT = WINDOW // 2
 
 
 SHORTEST_READ = 0.5
-"""Minimum seconds for an interrupted watch to reach another node, even past its timeout."""
+"""Minimum seconds for an interrupted watch to reach another node, even past its timeout.
+
+A watch whose whole timeout is shorter than this gets that timeout instead.
+"""
 
 
 class ClientWatches:

@@ -41,7 +41,10 @@ LONGEST = 200_000
 """Maximum number of changes that a `Retention` can keep, because a read may scan them all."""
 
 GRACE = 10.0
-"""Grace period in seconds for watchers to fetch a change. Only the quota overrides it."""
+"""Grace period in seconds for watchers to fetch a change.
+
+Only the quota and the limit of `HISTORY_LENGTH` revisions make `trim` drop a change sooner.
+"""
 
 TRIMMED, TRIMMED_SIZE, TRIM_INTERVAL = 1000, 1 << 20, 1.0
 """The next trim is due after this many new changes, new characters or seconds, respectively."""

@@ -19,7 +19,8 @@ Outcomes of commands depend on it, so it must never change."""
 HEADROOM, LEAST_HEADROOM = 4, 1 << 20
 """An automatic quota lets existing data grow by 1/`HEADROOM`, and by at least `LEAST_HEADROOM`.
 
-This applies to data that was written before the store had a quota; see `Quota.floor`.
+`LEAST_HEADROOM` is in bytes. The rule applies to data that was written before the store had a
+quota; see `Quota.floor`.
 """
 
 
