@@ -17,7 +17,7 @@ from aiohttp.payload import Payload
 from msgspec import Struct
 
 from consensual import raft
-from consensual._host.memory_plan import AMPLE_MEMORY, MemoryPlan
+from consensual._host.memory_plan import AMPLE_MEMORY, RESPONSE_DIVISOR, MemoryPlan
 from consensual._host.resources import measure_memory_use
 from consensual._net.budgets import Budgets
 from consensual._net.refusals import Refusals
@@ -26,6 +26,9 @@ from consensual.raft.errors import Overloaded
 TOTAL_LIMIT = AMPLE_MEMORY.responses
 """Largest total size of unsent responses, in bytes. A single response counts as at most half of the
 limit, so that even a response above the limit can be sent."""
+
+CRITICAL_FACTOR = 4
+"""Unsent responses endanger the node at this multiple of their share: half of its memory."""
 
 STALL_TIMEOUT = 5.0
 """Seconds without progress after which a client is disconnected, if other responses need room."""
@@ -80,6 +83,8 @@ class RouteLimits:
         self.refusals = Refusals(clock)
         self.budgets = Budgets(plan.request_unit, self.refusals)
         self._limit = plan.responses if limit is None else limit
+        # Not a multiple of `plan.responses`, which is capped however much memory the node has.
+        self._critical_size = CRITICAL_FACTOR * (limit or plan.limit // RESPONSE_DIVISOR)
         self._clock = clock
         self._readers: WeakKeyDictionary[Reader, _Progress] = WeakKeyDictionary()
         self._reserved = 0
@@ -91,6 +96,13 @@ class RouteLimits:
         yield raft.Gauge('request_memory_bytes', self.budgets.used)
         yield raft.Gauge('waiting_requests', self.budgets.waiting)
         yield from self.refusals.check(name)
+
+    @property
+    def is_critical(self) -> bool:
+        """Whether responses that could not be refused are about to exhaust the node's memory."""
+        if self._total > self._critical_size:
+            self._measure()
+        return self._total > self._critical_size
 
     def has_room(self, size: int) -> bool:
         """Return whether another response of `size` bytes fits within the limit."""

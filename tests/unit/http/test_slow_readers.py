@@ -181,6 +181,30 @@ async def test_reading_pauses_early_if_the_node_has_no_memory_for_responses() ->
         assert client.protocol.unsent < UNSENT_LIMIT + MB
 
 
+async def test_bursts_of_commands_cannot_exhaust_the_memory() -> None:
+    """Only a client with a backlog is disconnected, and only at four times the limit."""
+    async with readers(10, limit=MB) as (*early, late, modest):
+        for client in early:
+            await client.send(client.request('command', MB))
+        await late.send(*(late.request('command', MB) for _ in range(8)))
+        await modest.send(modest.request('command', MB))
+        assert [each for each in (*early, late, modest) if each.was_aborted] == [late]
+        await modest.read_all(1)
+
+
+async def test_burst_of_commands_may_exceed_the_limit_for_responses() -> None:
+    async with readers(limit=2 * MB) as (client,):
+        await client.send(*(client.request('command', MB) for _ in range(7)))
+        await client.read_all(7)
+
+
+async def test_abort_frees_unsent_responses_immediately() -> None:
+    async with readers() as (client,):
+        await client.send(client.request('query', MB))
+        client.protocol.abort()
+        assert client.protocol.unsent == 0
+
+
 @pytest.mark.skipif(sys.platform != 'linux', reason='the buffers of other systems differ')
 async def test_kernel_holds_few_bytes_ahead_of_a_renewal() -> None:
     """By default it takes 4 MB, which delay each small message by 1.5 s at 20 Mbit/s."""
