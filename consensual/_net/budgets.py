@@ -1,8 +1,9 @@
-"""Budgets for the memory of the requests that a node is reading or handling.
+"""Memory budgets for the requests that a node is reading or handling.
 
-A large request claims its memory before it is read. While it waits for that, its data stays with
-the sender. Each kind of request has a budget of its own, so that large writes keep out neither
-small requests nor other nodes. See `route_limits` for responses.
+The node reserves memory for a large request before reading it. Until the memory is available, the
+data stays with the sender (backpressure). Each kind of request has its own budget, so that large
+writes cannot starve small requests or messages from other nodes. The memory for responses is
+limited separately, in `route_limits`.
 """
 
 from asyncio import Event, get_running_loop
@@ -16,19 +17,20 @@ from consensual._net.refusals import Refusals
 from consensual.raft.errors import Overloaded
 
 TINY = 1 << 10
-"""Requests of up to this many bytes claim nothing, so renewals and health checks never wait. They
-need less memory than their connection or their call, whose numbers are limited."""
+"""Requests of up to this many bytes claim nothing, so renewals and health checks never wait. Such a
+request needs less memory than its connection or call, and both of those are limited in number."""
 
 SMALL = 1 << 16
 """Requests of up to this many bytes fit into the buffer of a connection or stream. So they are read
 first, and claim their memory before they are decoded."""
 
 BUFFERED = 1 << 18
-"""About how many bytes of an HTTP body arrive while it waits: one read of the event loop."""
+"""Roughly how many bytes of an HTTP body arrive while the request waits for memory. This is the
+size of one socket read by the event loop."""
 
 COPIES = 6
-"""Bytes of memory for each byte of a request by HTTP or gRPC: it is held as it has arrived, as a
-value, and as a command, partly in base64."""
+"""Bytes of memory needed per byte of an HTTP or gRPC request. The request is held in its raw form,
+as a decoded value, and as a command, partly in base64."""
 
 
 class Budget:
@@ -100,15 +102,19 @@ class Claim:
 class Budgets:
     """A node's memory budgets, one for each kind of request.
 
-    unit: the bytes of each budget; `large` has twice as many. See `MemoryPlan.request_unit`.
+    unit: the size of each budget in bytes, except for `large`, which is twice this size. See
+        `MemoryPlan.request_unit`.
 
-    small: for `SMALL` requests by HTTP and gRPC.
-    large: for larger ones.
-    values: for what JSON needs beyond `COPIES` when it is decoded. A request claims it last, so
-        its holders wait for no budget, and there is no deadlock.
-    client_messages, peer_messages: for the large messages of `framing`, until they have arrived.
-    small_calls, large_calls: for the parameters of the open calls of `Client`s. These calls do not
-        wait, which would block their connections: a `Client` retries by itself.
+    small: for HTTP and gRPC requests of up to `SMALL` bytes.
+    large: for HTTP and gRPC requests of more than `SMALL` bytes.
+    values: for the extra memory needed when a JSON request expands to more than `COPIES` times its
+        size during decoding. This budget is always claimed last, so a request that holds part of it
+        never waits for another budget. That order prevents deadlocks.
+    client_messages, peer_messages: for large `framing` messages from clients and from other nodes,
+        while they are being received.
+    small_calls, large_calls: for the parameters of `Client` calls in progress. If the budget is
+        exhausted, a call is rejected, because waiting would block its whole connection. The
+        `Client` then retries automatically.
     """
 
     def __init__(self, unit: int, refusals: Refusals) -> None:
@@ -129,7 +135,7 @@ class Budgets:
 
     @property
     def waiting(self) -> int:
-        """The number of requests that wait."""
+        """The number of requests that are waiting for memory."""
         return sum(len(budget.waiting) for budget in self._all)
 
     def claim_call(self, size: int) -> Claim:
@@ -150,7 +156,7 @@ class Budgets:
 
 
 class RequestMemory:
-    """The claims of one request by HTTP or gRPC. The end of its `with` block releases them.
+    """The memory claims of one HTTP or gRPC request. Leaving the `with` block releases them.
 
     patience: seconds for which the request may wait for memory.
     waited: seconds for which it has waited so far.
@@ -184,14 +190,14 @@ class RequestMemory:
     async def wait_for_turn(
         self, turn: Callable[[], Awaitable[None]], size: int, buffered: int, *, grace: float
     ) -> None:
-        """Wait without a claim while the connection of a request receives earlier ones.
+        """Wait, without claiming memory, while the connection is receiving earlier requests.
 
-        A claim would keep out other clients with memory that this request cannot use yet. Only its
-        `buffered` bytes count, as for a request that waits for memory.
+        A claim would deny other clients memory that this request cannot use yet. Only its
+        `buffered` bytes are counted, just as for a request that is waiting for memory.
 
-        grace: seconds for which it may wait beyond its patience.
+        grace: seconds that the request may wait in addition to `patience`.
 
-        Raises `Overloaded` after that time, or at once if too many requests wait.
+        Raises `Overloaded` after that time, or immediately if too many requests are waiting.
         """
         budget = self._budget_for(size)
         if not await self._wait(budget, turn, buffered, self._patience + grace):
@@ -249,7 +255,7 @@ _ITEM_STARTS = b',:[{'
 def estimate_memory(text: bytes) -> int:
     """Return an upper bound in bytes for a JSON text, its decoded value, and its command."""
     # With one emoji, each character of a str takes four bytes, and CPython keeps its UTF-8, too.
-    has_escapes = b'\\' in text and b'\\u' in text  # one byte is found much faster
+    has_escapes = b'\\' in text and b'\\u' in text  # searching for one byte is much faster
     width = 1 if text.isascii() and not has_escapes else 5
     # `rfind` is faster than `count`, and mostly skips the one long string of a request.
     items = sum(text.count(byte, 0, text.rfind(byte) + 1) for byte in _ITEM_STARTS)

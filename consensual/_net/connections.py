@@ -1,8 +1,10 @@
-"""Protects a `Receiver` against dead HTTP connections, and against unfinished request headers.
+"""Protects a `Receiver` against dead HTTP connections and incomplete request headers.
 
-TCP keepalive closes a connection whose other end has vanished. Unfinished headers have a limit for
-all connections together, because sending them needs no token, and aiohttp buffers 1 MiB of them on
-each connection. Headers are counted until a connection is upgraded; see `upgrade`.
+TCP keepalive detects and closes connections whose remote end has disappeared.
+
+The total size of incomplete headers is capped across all connections, because anyone can send
+headers without a token, and aiohttp buffers up to 1 MiB of them per connection. The cap no longer
+applies to a connection once it has been upgraded; see `upgrade`.
 """
 
 import socket
@@ -55,7 +57,7 @@ def loss_options() -> Mapping[int, int]:
 
 
 def detect_loss(transport: BaseTransport | None) -> None:
-    """Let the system close a connection if the other end has vanished.
+    """Configure the socket so that the OS closes it if the other end disappears.
 
     Streaming handlers call this, too: they have no timeout, and may run without `HTTPProtocol`.
     """
@@ -74,7 +76,7 @@ class AcceptedConnections:
         self._total = 0
 
     def install(self, app: web.Application) -> None:
-        """Add the middleware that sees each request first. The application must not run yet."""
+        """Add the middleware that sees each request first. Call this before the app starts."""
         app.middlewares.insert(0, self._handle)
 
     @web.middleware
@@ -98,7 +100,7 @@ class AcceptedConnections:
         self._total += size
         if self._total <= HEADERS_LIMIT:
             return
-        # Free a sixteenth of the limit at once, because sorting many connections takes long.
+        # Free a sixteenth of the limit in one go, because sorting many connections is slow.
         for largest in sorted(self._unfinished, key=self._unfinished.__getitem__, reverse=True):
             if self._total <= HEADERS_LIMIT - HEADERS_LIMIT // 16:
                 break
@@ -128,7 +130,7 @@ class HTTPProtocol(web.RequestHandler):
         self.expect_headers()
 
     def expect_headers(self) -> None:
-        """Count what arrives, up to the end of the headers."""
+        """Start counting incoming bytes, up to the end of the headers."""
         self._expects_headers = True
         self._last_bytes = b''
 
@@ -138,12 +140,12 @@ class HTTPProtocol(web.RequestHandler):
         self._connections.forget(self)
 
     def connection_made(self, transport: BaseTransport) -> None:
-        """Start to receive."""
+        """Start receiving requests."""
         super().connection_made(transport)
         detect_loss(transport)
 
     def data_received(self, data: bytes) -> None:
-        """Handle the requests that are complete with this data."""
+        """Handle any requests that this data completes."""
         are_headers = self._expects_headers  # before parsing, which can end a body
         super().data_received(data)
         if are_headers:

@@ -29,7 +29,7 @@ from consensual._net.messages import BODY, Handler
 from consensual._net.route_limits import CHUNK_SIZE
 
 HEAD_LIMIT, HEAD_COUNT = 1 << 13, 8
-"""Largest size of a cached head, in bytes, and largest number of cached heads per connection."""
+"""Maximum size of a cached head in bytes, and maximum number of cached heads per connection."""
 
 WAIT_TIME = 0.5
 """Seconds between two checks for progress. The loop ends if no whole request has arrived since the
@@ -77,7 +77,7 @@ def use_fast_path(middlewares: Sequence[Middleware]) -> Middleware:
 class FastPathProtocol(HTTPProtocol):
     """Receives the requests on one connection, and passes to aiohttp those that are not repeated.
 
-    The loop may take data only if aiohttp has no part of a request.
+    The loop may consume data only while aiohttp is not holding a partial request.
 
     `_passed`: the number of bytes passed to aiohttp since the end of its previous request. If they
         are not exactly one request, as after pipelining, it stays above 0, which disables the loop.
@@ -133,7 +133,7 @@ class FastPathProtocol(HTTPProtocol):
     def _end_request(self, request: web.Request) -> Head | None:
         """Return the head of a request that aiohttp has handled; None if it cannot be repeated.
 
-        Resets `_passed` if aiohttp has got no bytes but those of this request.
+        Resets `_passed` if aiohttp has received only the bytes of this request.
         """
         end = self._start.find(END_OF_HEADERS) + len(END_OF_HEADERS)
         head = self._start[:end]
@@ -147,13 +147,13 @@ class FastPathProtocol(HTTPProtocol):
         return head[: length.start(1)], head[length.end(1) :]
 
     def _has_passed_only(self, request: web.Request, head: bytes, end: int) -> bool:
-        """Return whether aiohttp has got exactly this request, whose body begins at `end`."""
+        """Return whether aiohttp received exactly this request, whose body begins at `end`."""
         has_whole_body = request.content.is_eof() and 'Transfer-Encoding' not in request.headers
         if not has_whole_body:
             return False
         if self._passed != end + (request.content_length or 0):
             return False
-        # If aiohttp's line count differs from that of `head`, its head may have ended elsewhere.
+        # If aiohttp counted a different number of lines, it may have ended the head elsewhere.
         lines = len(request.raw_headers) + 2  # with the request line and the empty line
         return head.count(b'\n') == head.count(b'\r\n') == lines
 
@@ -178,7 +178,7 @@ class FastPathProtocol(HTTPProtocol):
         return True
 
     def data_received(self, data: bytes) -> None:
-        """Pass a repeated request to the loop if it waits, and everything else to aiohttp."""
+        """Pass a repeated request to the loop if the loop is waiting, and all else to aiohttp."""
         if self._next is None or self._next.done():
             return self._pass_on(data)
         self._received = data = self._received + data
@@ -202,13 +202,13 @@ class FastPathProtocol(HTTPProtocol):
         super().data_received(data)
 
     def _check_progress(self, earlier: Future[Call | None] | None) -> None:
-        """End the loop if it still waits for the same request as in the previous call."""
+        """End the loop if it is still waiting for the same request as at the previous check."""
         if self._next is earlier:
             self._end_loop()
         self._timer = get_running_loop().call_later(WAIT_TIME, self._check_progress, self._next)
 
     def _end_loop(self) -> None:
-        """End the loop if it waits for a request, and pass what has arrived to aiohttp."""
+        """End the loop if it is waiting for a request, and pass any buffered data to aiohttp."""
         if self._next is not None and not self._next.done():
             self._next.set_result(None)
             data, self._received = self._received, b''
@@ -232,7 +232,7 @@ def _format_date(seconds: int) -> bytes:
 
 
 def _can_be_repeated(request: web.Request) -> bool:
-    """Return whether the handler of a request can get it again with another body."""
+    """Return whether the request object can be passed to its handler again with a new body."""
     if BODY not in request:  # the handler has not called `read_body`
         return False
     if request.app.on_response_prepare:  # `_send` would skip these callbacks

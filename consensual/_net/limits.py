@@ -7,13 +7,13 @@ from typing import Any
 from consensual.raft.errors import InvalidParameters
 
 ATTACH_LIMIT = 86_400.0
-"""Longest timeout, in seconds, of requests that process the whole state, such as adding a node."""
+"""Maximum timeout, in seconds, of requests that process the whole state, such as adding a node."""
 
 MAX_LAG = 1000
 """A member has caught up if it is at most this many log entries behind."""
 
 CLOSE_DELAY = 0.25
-"""Seconds that `drain` still waits after all requests are finished.
+"""Seconds that `drain` keeps waiting after all requests have finished.
 
 A request that is already on its way is rejected with 503 in this time. If `stop` closed its
 connection at once, the client would not know whether the request was done.
@@ -23,7 +23,7 @@ PEER_PATH = 'raft'
 """The path for the connections of other nodes, below the URL of a node."""
 
 TIMEOUT_LIMIT = 60.0
-"""Longest timeout of a request, in seconds."""
+"""Maximum timeout of a request, in seconds."""
 
 SEND_TIMEOUT = 30.0
 """Seconds after which a client that does not read a long response is disconnected."""
@@ -42,7 +42,7 @@ def host_and_port(name: str, text: str, example: str = '0.0.0.0:8000') -> tuple[
 
 
 Tokens = str | Sequence[str] | None
-"""A token, or two while one replaces the other: a node uses the first, and accepts both."""
+"""A token, or a pair of tokens during a rotation: a node uses the first, and accepts both."""
 
 
 def list_tokens(tokens: Tokens, kind: str) -> list[str]:

@@ -6,7 +6,7 @@ from time import monotonic
 from consensual._host.logs import Throttle, get_logger
 
 INTERVAL, WARNING_LIMIT = 60.0, 16
-"""Seconds until the same warning is logged again, and the largest number of different warnings in
+"""Seconds until the same warning is logged again, and the maximum number of distinct warnings in
 that time."""
 
 logger = get_logger('consensual.http')

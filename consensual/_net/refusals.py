@@ -30,7 +30,7 @@ _TEXTS: Mapping[Limit, tuple[str, str]] = {
 
 
 class Refusals:
-    """Records how often, and when last, a node has refused a request at each of its limits.
+    """Records the number of refusals at each of a node's limits, and the time of the latest.
 
     clock: returns a monotonic time in seconds, which decides when a problem expires.
     """

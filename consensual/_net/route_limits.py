@@ -1,6 +1,7 @@
 """The memory limits that all routes of a node share, chiefly the limit on unread responses.
 
-Otherwise a few clients that request much data and never read it could fill the memory of a node.
+Without this limit, a few clients could exhaust a node's memory by requesting a lot of data and
+never reading it.
 """
 
 from asyncio import sleep
@@ -24,11 +25,12 @@ from consensual._net.refusals import Refusals
 from consensual.raft.errors import Overloaded
 
 TOTAL_LIMIT = AMPLE_MEMORY.responses
-"""Largest total size of unsent responses, in bytes. A single response counts as at most half of the
+"""Maximum total size of unsent responses, in bytes. A single response counts as at most half of the
 limit, so that even a response above the limit can be sent."""
 
 CRITICAL_FACTOR = 4
-"""Unsent responses endanger the node at this multiple of their share: half of its memory."""
+"""Unsent responses become critical at this multiple of their share of the memory, which amounts to
+half of the node's memory."""
 
 STALL_TIMEOUT = 5.0
 """Seconds without progress after which a client is disconnected, if other responses need room."""
@@ -42,9 +44,9 @@ body fits into the buffers of the connection."""
 
 
 class Reader(Protocol):
-    """Has data that a client has yet to read: a `Connection`, or the body of an HTTP response.
+    """Holds data that a client has yet to read: a `Connection`, or an HTTP response body.
 
-    unsent: the number of bytes that wait to be sent.
+    unsent: the number of bytes waiting to be sent.
     """
 
     @property
@@ -70,11 +72,12 @@ class _Progress(Struct):
 class RouteLimits:
     """Counts the responses of one node that clients have not read yet.
 
-    limit: their largest total size, in bytes. Default: `MemoryPlan.responses`.
+    limit: the maximum total size of unread responses, in bytes. Default: `MemoryPlan.responses`.
     clock: returns a monotonic time in seconds, to detect stalled clients.
 
-    budgets, refusals: the memory for the node's requests, and what it has refused. They are here
-        because all routes share this object. With a `limit`, the budgets do not follow the memory.
+    budgets, refusals: the node's memory budgets for requests, and its refusal counters. They live
+        here because all routes share this object. If `limit` is given, the budgets have fixed sizes
+        instead of scaling with the node's memory.
     """
 
     def __init__(self, limit: int | None = None, *, clock: Callable[[], float] = monotonic) -> None:
@@ -240,8 +243,8 @@ _busy_nodes: 'WeakSet[raft.Node]' = WeakSet()
 def reserve_backup(node: 'raft.Node') -> Callable[[], None]:
     """Reserve the node for one backup; return the function that ends the reservation.
 
-    A node has one backup at a time, because each one is a capture of the whole state. Raises
-    `Overloaded` during another one.
+    A node makes only one backup at a time, because each one captures the whole state. Raises
+    `Overloaded` if another backup is in progress.
     """
     if node in _busy_nodes:
         raise Overloaded('this node is already sending a backup: retry later, or use another node')

@@ -42,7 +42,8 @@ class BackupFiles:
     async def serve(self, _: AsyncIterator[Any], send: Send) -> None:
         """Send a backup; see `Stream`.
 
-        Raises `Overloaded` during another backup, and the errors of `Operations.back_up`.
+        Raises `Overloaded` if another backup is in progress, and any error from
+        `Operations.back_up`.
         """
         release = reserve_backup(self._node)
         self._making = making = create_task(self._make())

@@ -160,8 +160,9 @@ class Elections:
         if isinstance(found, int):
             raise EtcdError(UNKNOWN, f'etcdserver: {COMPACTED}')
         if not found[0]:
-            # A node that is cut off would never see a change; there this call raises. Few changes
-            # are applied during the call, so the history still reaches back to the revision found.
+            # A partitioned node would never see a change, so this call raises on such a node. Few
+            # changes are applied during the call, so the history still reaches back to the revision
+            # found.
             await self._node.ensure_linearizable()
         return found
 
@@ -182,7 +183,7 @@ class Elections:
             raise EtcdError(UNKNOWN, str(error)) from error
 
     async def _win(self, name: str, lease: int, value: str) -> tuple[Put, int, int]:
-        """Enter a queue, and wait for the first position.
+        """Join a queue, and wait until the client is at the front.
 
         Returns the `Put` of the client's key, the key's create revision, and the current revision.
         """

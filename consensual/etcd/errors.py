@@ -1,4 +1,4 @@
-"""Errors with the texts and codes of etcd, because its clients compare them."""
+"""Errors that use etcd's exact messages and codes, because etcd clients match on them."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -57,7 +57,7 @@ STORE_ERRORS: Mapping[str, int] = {
 
 
 class EtcdError(Exception):
-    """A request failed. The text and the code are those of etcd."""
+    """A request failed. The message and the code match etcd's."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -82,7 +82,7 @@ def permission_denied() -> EtcdError:
 
 
 def error_of(error: ConsensualError) -> EtcdError:
-    """Return the error that a client of etcd understands.
+    """Convert an error to one that etcd clients understand.
 
     After the code `UNAVAILABLE`, clients retry, or switch to another member.
     """

@@ -1,8 +1,9 @@
 """Tracks which requests a member can currently serve, and answers etcd's health checks.
 
-Without a majority, a member serves what needs only its own state, as in etcd. But it must have been
-up to date once since its start: until the log has been applied again, the state is empty or old.
-Patroni (failover for PostgreSQL) would take that for a lost lock, and stop its database.
+As in etcd, a member without a majority still serves requests that need only its local state.
+However, it must have caught up at least once since startup, because its state is empty or stale
+until the log has been replayed. Patroni (failover for PostgreSQL) would conclude from such a state
+that it had lost its lock, and would stop its database.
 """
 
 from asyncio import Event, Task, TimerHandle, create_task, get_running_loop, sleep, wait
@@ -194,7 +195,7 @@ class Health:
     # gRPC
 
     async def check(self, value: Any) -> dict[str, Any]:
-        """Respond to a health check of gRPC; see `etcd.api.Call`."""
+        """Respond to a gRPC health check; see `etcd.api.Call`."""
         status = self._status_of(value)
         if status == 'SERVICE_UNKNOWN':
             raise EtcdError(NOT_FOUND, "unknown service: use '' or 'liveness'")

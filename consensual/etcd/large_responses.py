@@ -67,7 +67,7 @@ class EncodingThrottle:
 class LargeResponse(dict[str, Any]):
     """The fields of a response whose ranges are `KeyValues`; see `EtcdApi.encode_large`.
 
-    room: the bytes that it needs from `RouteLimits`; 0 if it must not be refused.
+    room: the bytes to reserve in `RouteLimits`; 0 if the response must not be refused.
     """
 
     def __init__(self, fields: Mapping[str, Any], room: int) -> None:

@@ -72,7 +72,7 @@ class Maintenance:
         return self._header(revision)
 
     async def status(self, _: Any) -> dict[str, Any]:
-        """Report the status of this node. That never needs a majority."""
+        """Report the status of this node. This works even without a majority."""
         return {'header': await self.header(), **status_of(self._node)}
 
     async def defragment(self, _: Any) -> dict[str, Any]:
@@ -131,7 +131,10 @@ class Maintenance:
         return {'header': self._header(0), 'members': others}
 
     async def move_leader(self, value: Any) -> dict[str, Any]:
-        """Transfer the leadership to a voter. Any member accepts this; in etcd, only the leader."""
+        """Transfer leadership to a voter.
+
+        Any member accepts this request, whereas in etcd only the leader does.
+        """
         url = _find(self._node.status.voters, _move_message(value).get('targetID', 0))
         bad_target = EtcdError(FAILED_PRECONDITION, 'etcdserver: bad leader transferee')
         if url is None:

@@ -32,7 +32,7 @@ class GrpcServer:
         outgoing_ssl: SSLContext | None = None,
     ) -> None:
         if ssl is not None:
-            ssl.set_alpn_protocols(['h2'])  # clients of gRPC require it
+            ssl.set_alpn_protocols(['h2'])  # gRPC clients require ALPN
         self._api = api
         self._port = port
         self._listener = listener = Port(host, port, ssl)
