@@ -29,8 +29,8 @@ TOTAL_LIMIT = AMPLE_MEMORY.responses
 limit, so that even a response above the limit can be sent."""
 
 CRITICAL_FACTOR = 4
-"""Unsent responses become critical at this multiple of their share of the memory, which amounts to
-half of the node's memory."""
+"""Unsent responses become critical at this multiple of their share of the memory. By default, they
+then take up half of the node's memory."""
 
 STALL_TIMEOUT = 5.0
 """Seconds without progress after which a client is disconnected, if other responses need room."""

@@ -160,9 +160,9 @@ class Elections:
         if isinstance(found, int):
             raise EtcdError(UNKNOWN, f'etcdserver: {COMPACTED}')
         if not found[0]:
-            # A partitioned node would never see a change, so this call raises on such a node. Few
-            # changes are applied during the call, so the history still reaches back to the revision
-            # found.
+            # A node that is cut off from the majority would never see a change. On such a node,
+            # this call raises. Few changes are applied during the call, so the history still
+            # reaches back to the revision found.
             await self._node.ensure_linearizable()
         return found
 
