@@ -49,7 +49,7 @@ NOTICED = (
             '    if progress.round is not None and state.now - progress.round.started_at >= 1:',
         ),
         'a learner that answers is not dropped (docs/design.md §4)',
-        20,
+        300,
         killed_by=(LEARNER_TESTS, 'test_slow_learner_is_not_dropped_while_it_answers'),
     ),
     Mutant(
