@@ -171,8 +171,8 @@ FOUNDED = (
         'a cluster forms only from the expected number of peers (docs/design.md §4)',
         0,
         killed_by=(
-            'tests/unit/simulation/test_discovery.py',
-            'test_there_is_one_cluster_and_it_loses_no_write',
+            'tests/unit/raft/node/test_changing_hosts.py',
+            'test_cluster_forms_once_the_lookup_has_the_expected_number',
         ),
     ),
     Mutant(
