@@ -116,6 +116,8 @@ def make_example(type_: Any, name: str = 'text') -> Any:
         return make_example(parts[0])
     if origin in (list, tuple):
         return origin(make_example(it) for it in get_args(parts[0]) or parts[:1])
+    if origin is dict:
+        return {make_example(parts[0], name): make_example(parts[1])}
     return {int: 900, float: 2.5, bool: True, str: name}[type_]
 
 
