@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from consensual.raft.errors import InvariantViolated
 from tests.unit.host.sweep import scenarios
 from tests.unit.host.sweep.world import (
     Injected,
@@ -74,7 +75,9 @@ def test_failing_part_ends_no_work_in_silence(make_world, *, part, scenario, cal
     world = make_world({(part, call): way})
     world.run(scenario)
     assert len(world.failures) <= (may_stop and way is not survive_failed_group)
-    assert not any('bug in' in text for text in world.failures)
+    # Only an observer runs inside a turn, where the node cannot tell its error from a bug.
+    for text in world.failures:
+        assert text.startswith(InvariantViolated.__name__) is (part == 'observer'), text
 
 
 @pytest.mark.parametrize(
