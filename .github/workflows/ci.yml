@@ -37,6 +37,14 @@ jobs:
       - uses: actions/checkout@v7
       - uses: mamba-org/setup-micromamba@v3
       - run: python3 .ci/platforms.py --no-skip free-threaded
+  django:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
+      # The job `tests` skips this file, because the lock file has Django 5.
+      - run: python3 .ci/platforms.py --no-skip newest -- tests/system/frameworks/test_django_tasks.py
   other-systems:
     runs-on: ${{ matrix.system }}
     timeout-minutes: 30

@@ -66,6 +66,14 @@ def test_ci_runs_the_test_script_on_all_supported_versions() -> None:
     assert f'range({minors[0]}, {minors[-1] + 1})' in setup
 
 
+def test_ci_tests_the_django_backend() -> None:
+    """With the Django of the lock file, its tests are skipped. This step installs a later one."""
+    job = load_yaml(ROOT / '.github' / 'workflows' / 'ci.yml')['jobs']['django']
+    command, test = job['steps'][-1]['run'].split(' -- ')
+    assert command.endswith('.ci/platforms.py --no-skip newest')
+    assert 'django_backend' in (ROOT / test).read_text(encoding='utf-8')
+
+
 def test_oldest_versions_are_the_same_in_all_files() -> None:
     """`.ci/oldest.py` reads only two of them."""
     text = '\n'.join(path.read_text('utf-8') for path in (*REQUIREMENTS, ROOT / 'setup.py'))
