@@ -48,6 +48,36 @@ def test_heartbeats_are_empty_while_large_entries_travel():
     assert answer_heartbeats(core, HEARTBEAT)[0].prev_log_index == 3
 
 
+def withhold_entries(core: Core, seconds: float) -> list[AppendEntries]:
+    """Let b reply only to heartbeats for that time; return the other messages to b."""
+    withheld = []
+    end = core.clock.now + seconds
+    while core.clock.now < end:
+        core.time_out()
+        core.acknowledge_all('c')
+        for request in core.drain(AppendEntries, 'b'):
+            if request.entries:
+                withheld.append(request)
+            else:
+                core.reply(request, acknowledge(request))
+    return withheld
+
+
+def test_leader_leaves_retransmission_to_the_driver_after_a_stall():
+    core, _ = leader_sending('x' * 100_000)
+    assert len(withhold_entries(core, 11 * ELECTION_TIMEOUT)) > 3
+    assert withhold_entries(core, 100 * ELECTION_TIMEOUT) == []
+
+
+def test_leader_retransmits_promptly_again_when_a_stall_is_long_past():
+    core, _ = leader_sending('x' * 100_000)
+    late = withhold_entries(core, 13 * ELECTION_TIMEOUT)[-1]
+    core.reply(late, acknowledge(late))
+    answer_heartbeats(core, 11 * ELECTION_TIMEOUT)
+    core.propose('x' * 100_000)
+    assert len(withhold_entries(core, 3 * ELECTION_TIMEOUT)) == 2
+
+
 def test_reads_are_confirmed_while_large_entries_travel():
     """Thesis §6.4: the reply to an empty message is sufficient."""
     core, _ = leader_sending(TEXT)

@@ -40,6 +40,15 @@ async def test_leader_that_steps_down_gives_the_reasons(caplog: Log) -> None:
     assert find(caplog, 'a is stepping down')[0].endswith(f'(b: {REASON}; c: {REASON})')
 
 
+async def test_refused_detach_names_silent_voters_without_a_known_reason() -> None:
+    async with Cluster('abcde') as cluster:
+        cluster.network.add(REFUSE, receiver='d')
+        cluster.network.add(hang, receiver='e')
+        await asyncio.sleep(1)
+        with pytest.raises(NodeUnreachable, match=rf'detach them first \(d: {REASON}; e\)'):
+            await cluster['a'].operations.detach_nodes([cluster['b'].url, cluster['c'].url])
+
+
 async def test_reason_of_an_earlier_outage_is_not_given(caplog: Log) -> None:
     async with Cluster('abc') as cluster:
         cluster.network.add(REFUSE, receiver='c')

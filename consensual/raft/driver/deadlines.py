@@ -1,0 +1,117 @@
+"""Decides how long a call to a peer stays open. The decisions are pure: callers pass the time.
+
+A call's *usual deadline* is an election timeout, plus a grace period that assumes `SLOW_LINK`. A
+retry starts from nothing, so on a slower link, every attempt to send a large message would fail.
+Longer deadlines for all calls would instead delay the recovery from each lost message.
+
+So deadlines grow only in a *stall*: a period in which large calls to one peer keep timing out. A
+call that begins `STALL` election timeouts into a stall is extended, to at most `PATIENCE` times the
+age of the stall. Late replies teach nothing, because a paused process would look like a slow link.
+
+The extended call may be lost rather than slow. So each extension comes with a copy of the request,
+which has the usual deadline. A reply to the copy completes the call, and ends the stall.
+
+Example: 200 kB need 14 s on the link, and the usual deadline is 1.3 s. The first four attempts
+fail. The fifth begins 5.2 s into the stall, so it may take 15.6 s, and succeeds.
+"""
+
+from msgspec import Struct
+
+from consensual.raft.core.configuration import NodeId
+from consensual.raft.core.log import payload_size
+from consensual.raft.core.messages import (
+    AppendEntries,
+    InstallSnapshot,
+    Propose,
+    ReadIndex,
+    Request,
+)
+from consensual.raft.core.progress import LATENESS, SLOW_LINK, SLOWEST_LINK, STALL
+from consensual.raft.core.state import Settings
+
+MIN_EXTENDED_SIZE = 1 << 11
+"""A call with fewer bytes of data is never extended, because it passes wherever heartbeats do."""
+
+PATIENCE = 3
+"""An extended call gets this many times as long as the stall had lasted when the call began."""
+
+
+class _Stall(Struct, frozen=True):
+    """A period in which large calls to a peer kept timing out.
+
+    start: when the first of these calls was sent.
+    end: when the latest of them timed out, or its extended deadline.
+    """
+
+    start: float
+    end: float
+
+
+class Deadlines:
+    """The deadlines of one node's calls. All times are in seconds.
+
+    needs_copies: whether extended calls are copied. A reliable link reports a loss instead.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self._timeout = settings.election_timeout
+        self._chunks_in_flight = settings.chunks_in_flight
+        self._lateness = LATENESS * self._timeout if settings.has_reliable_links else 0.0
+        self._stalls: dict[NodeId, _Stall] = {}
+        self.needs_copies = not settings.has_reliable_links
+
+    def grace_period(self, request: Request) -> float:
+        """Return how long to wait for a reply after the election timeout.
+
+        A large message needs this time on a slow link. Resending the message instead would only
+        fill the link with duplicates.
+        """
+        match request:
+            case AppendEntries():
+                return LATENESS * self._timeout + self._size_of(request) / SLOW_LINK
+            case InstallSnapshot() | Propose():
+                return self._lateness + self._size_of(request) / SLOW_LINK
+            case ReadIndex():  # the leader may need a round trip of its own to confirm the read
+                return max(self._lateness, self._timeout)
+        return 0.0
+
+    def timeout_of_copy(self, request: Request) -> float:
+        """Return how long a copy of the request stays open. It is never extended."""
+        return self._timeout + self._size_of(request) / SLOW_LINK
+
+    def extend(self, request: Request, sent_at: float, now: float) -> float | None:
+        """Record that a call has reached its deadline. Return a later one, or None if it fails."""
+        size = self._size_of(request)
+        if size < MIN_EXTENDED_SIZE:
+            return None
+        peer = request.route.receiver
+        start = sent_at
+        stall = self._stalls.get(peer)
+        # A pause in the timeouts ends the stall. A retry follows within an election timeout.
+        if stall is not None and sent_at <= stall.end + self._timeout:
+            start = min(start, stall.start)
+        age, min_age = sent_at - start, STALL * self._timeout
+        limit = sent_at + min(PATIENCE * age, size / SLOWEST_LINK)
+        if age < min_age or now >= limit:
+            self._stalls[peer] = _Stall(start, now)
+            return None
+        # Later copies are rarer, which leaves most of a slow link to the original.
+        pause = 0.0 if now - sent_at < min_age else min_age - self._timeout
+        deadline = min(now + self.timeout_of_copy(request) + pause, limit)
+        self._stalls[peer] = _Stall(start, deadline)
+        return deadline
+
+    def end_stall(self, peer: NodeId) -> None:
+        """Return to the usual deadlines, because the peer has replied to a copy, or has left."""
+        self._stalls.pop(peer, None)
+
+    def _size_of(self, request: Request) -> int:
+        """Return the bytes of data that the link must carry until the request has arrived."""
+        match request:
+            case AppendEntries(entries=entries):
+                return sum(payload_size(entry.payload) for entry in entries)
+            case InstallSnapshot(data=data):  # a chunk queues behind the other chunks in flight
+                return self._chunks_in_flight * len(data)
+            case Propose(payloads=payloads):
+                return sum(map(payload_size, payloads))
+        return 0
