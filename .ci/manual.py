@@ -22,6 +22,7 @@ def main(arguments: list[str]) -> int:
     else:
         command = 'serve', '--open', *arguments
     variables = os.environ | VARIABLES  # ruff must be on the path, to format the signatures
+    variables['PYTHONPATH'] = str(ROOT / '.ci')  # for the extension in site_links.py
     zensical = python_of(VENV), '-m', 'zensical', *command
     return subprocess.run(zensical, cwd=ROOT, env=variables, check=False).returncode
 
