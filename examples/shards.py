@@ -1,4 +1,4 @@
-"""Twelve shards are spread over the processes that are alive: see examples/README.md.
+"""Twelve shards are spread equally over the live processes: see examples/README.md.
 
 While a shard moves, two processes may work on it for a moment. If that does harm, also take a lock.
 """
@@ -18,7 +18,9 @@ async def main(url: str, peers: list[str]) -> None:
             try:
                 # A member is removed `ttl` seconds after a crash.
                 async with cluster.state.join(url, None, ttl=5):
-                    async for shards in cluster.watch(cluster.state.owned, url, SHARDS):
+                    async for members in cluster.watch(cluster.state.members):
+                        names = sorted(members)
+                        shards = SHARDS[names.index(url) :: len(names)] if url in names else []
                         print(f'my shards: {" ".join(shards)}', flush=True)
             except (LeaseLost, ClusterError):  # an outage: give up all shards, and join again
                 print('my shards:', flush=True)
