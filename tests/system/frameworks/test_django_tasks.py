@@ -4,6 +4,7 @@ Django 6 needs Python 3.12, so CI runs this file in the step `newest` of `.ci/pl
 """
 
 import os
+import signal
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -57,6 +58,23 @@ async def test_scenario_passes_and_sigterm_stops_the_worker(scenario: str, tmp_p
         assert await shop.ended() == 0
         assert 'Traceback' not in ''.join(shop.log)
         assert await worker.terminate() == 0
+
+
+async def test_ctrl_c_stops_the_worker_without_a_traceback(tmp_path: Path) -> None:
+    # A shell starts background jobs with SIGINT ignored, and the worker would inherit that.
+    code = (
+        'import signal, django_backend; '
+        'signal.signal(signal.SIGINT, signal.default_int_handler); '
+        'django_backend.main()'
+    )
+    async with open_project(tmp_path) as (worker, shop):
+        worker.command = [sys.executable, '-c', code]
+        await worker.start()
+        await shop.start('result')
+        assert await shop.ended() == 0
+        worker.signal(signal.SIGINT)
+        assert await worker.ended() == 0
+        assert 'Traceback' not in ''.join(worker.log)
 
 
 async def test_task_with_the_higher_priority_runs_first(tmp_path: Path) -> None:
