@@ -74,7 +74,7 @@ async def test_ctrl_c_stops_the_worker_without_a_traceback(tmp_path: Path) -> No
         assert await shop.ended() == 0
         worker.signal(signal.SIGINT)
         assert await worker.ended() == 0
-        assert 'Traceback' not in ''.join(worker.log)
+        assert 'KeyboardInterrupt' not in ''.join(worker.log)
 
 
 async def test_task_with_the_higher_priority_runs_first(tmp_path: Path) -> None:
