@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from consensual.raft.core.events import RequestFailed
-from consensual.raft.core.messages import AppendEntries, ReadIndexReply
+from consensual.raft.core.messages import AppendEntries, Pressure, ReadIndexReply
 from consensual.raft.core.progress import FIRST_WINDOW, LARGE, InFlight
 from tests.support.core import Core, leader_core
 from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, SETTINGS, acknowledge, reject
@@ -76,6 +76,28 @@ def test_leader_retransmits_promptly_again_when_a_stall_is_long_past():
     answer_heartbeats(core, 11 * ELECTION_TIMEOUT)
     core.propose('x' * 100_000)
     assert len(withhold_entries(core, 3 * ELECTION_TIMEOUT)) == 2
+
+
+def test_leader_retransmits_promptly_again_after_a_prompt_reply_to_large_entries():
+    core, _ = leader_sending('x' * 100_000)
+    late = withhold_entries(core, 13 * ELECTION_TIMEOUT)[-1]
+    core.reply(late, acknowledge(late))
+    core.propose('x' * 100_000)
+    answer_heartbeats(core, HEARTBEAT)
+    core.propose('x' * 100_000)
+    assert len(withhold_entries(core, 3 * ELECTION_TIMEOUT)) == 2
+
+
+def test_peer_with_a_full_log_is_not_stalled():
+    core, _ = leader_sending('x')
+    for _ in range(10):
+        core.time_out()
+        core.acknowledge_all('c')
+        for request in core.drain(AppendEntries, 'b'):
+            core.reply(request, replace(acknowledge(request), pressure=Pressure.FULL))
+        core.propose('x')
+    peer = core.leader.peers['b1']
+    assert (peer.match_index, peer.stalled_for) == (3, 0)
 
 
 def test_reads_are_confirmed_while_large_entries_travel():
