@@ -130,6 +130,74 @@ async def test_message_can_be_cancelled_after_the_connection_was_lost() -> None:
     assert connection.unsent == 0
 
 
+# messages in the background
+
+MEDIUM = b'x' * 20_000
+
+
+def congested() -> tuple[Connection, FakeTransport]:
+    """Return a connection whose transport is full, because of a message with the number 0."""
+    connection, transport = connected()
+    transport.is_blocked = True
+    connection.send(1, 0, MEDIUM)
+    return connection, transport
+
+
+async def drain_once(transport: FakeTransport) -> None:
+    """Act as a slow link, which takes what the transport holds, and is then full again."""
+    transport.unblock()
+    transport.is_blocked = True
+    await sleep(0)
+
+
+def numbers_in(transport: FakeTransport) -> list[int]:
+    return [message.number for message in messages_in(transport.sent)]
+
+
+async def test_waiting_small_message_overtakes_a_large_one() -> None:
+    connection, transport = congested()
+    connection.send_in_background(1, 1, LARGE)
+    connection.send_in_background(1, 2, MEDIUM)
+    for _ in range(2):
+        await drain_once(transport)
+    assert numbers_in(transport) == [0, 2]
+
+
+async def test_stream_of_small_messages_starves_no_waiting_message() -> None:
+    """A busy node has a new response whenever the transport has drained."""
+    connection, transport = congested()
+    connection.send_in_background(1, 1, LARGE)
+    connection.send_in_background(1, 2, MEDIUM)
+    for number in range(3, 15):
+        transport.unblock()
+        transport.is_blocked = True
+        connection.send_in_background(1, number, MEDIUM)
+        await sleep(0)
+    assert numbers_in(transport) == [0, *range(2, 13), 1]
+
+
+async def test_waiting_small_messages_leave_together_if_the_socket_takes_them() -> None:
+    """One for each iteration would be too few on a busy event loop."""
+    connection, transport = congested()
+    for number in range(1, 50):
+        connection.send_in_background(1, number, MEDIUM)
+    transport.unblock()
+    await sleep(0)
+    assert numbers_in(transport) == [*range(50)]
+
+
+async def test_close_waits_for_small_messages_although_a_large_one_is_cancelled() -> None:
+    connection, transport = congested()
+    connection.send_in_background(1, 1, LARGE)
+    connection.send_in_background(1, 2, MEDIUM)
+    connection.close('the reason')
+    connection.cancel(1)
+    assert connection.unsent == 2 * (HEAD.size + len(MEDIUM))
+    transport.unblock()
+    await until_sent(connection)
+    assert messages_in(transport.sent)[1:] == [(1, 2, MEDIUM), (CLOSE, 0, b'the reason')]
+
+
 # invalid data
 
 
@@ -206,6 +274,24 @@ async def test_other_end_that_reads_slowly_is_not_aborted() -> None:
     assert connection.is_open
     await sleep(SILENCE_LIMIT * 1.1)
     assert transport.was_aborted
+
+
+@pytest.mark.parametrize('is_blocked', [False, True])
+async def test_busy_end_that_has_paused_reading_aborts_only_if_nothing_is_read(
+    is_blocked: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The socket takes each chunk at once, so no buffer shrinks. A pong would not be seen."""
+    loop = asyncio.get_running_loop()
+    connection, transport = connected(unsent_limit=FRAME_SIZE, silence_limit=0.3)
+    transport.is_blocked = is_blocked
+    connection.send(1, 1, 10 * LARGE)
+    start = loop.time()
+    for iteration in range(50):
+        monkeypatch.setattr(loop, 'time', lambda now=start + 0.02 * iteration: now)
+        await sleep(0)
+    monkeypatch.undo()
+    assert not transport.is_reading
+    assert transport.was_aborted == is_blocked
 
 
 async def test_other_end_that_does_not_read_is_aborted_although_messages_are_cancelled() -> None:
