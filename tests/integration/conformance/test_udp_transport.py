@@ -6,6 +6,7 @@ import pytest
 
 from consensual import BlockingCluster, Cluster
 from consensual.collections import Counter
+from consensual.raft import Node
 from consensual.testing.conformance import TransportConformance
 from consensual.testing.free_ports import free_url
 from examples.udp.udp_transport import UdpTransport
@@ -32,3 +33,15 @@ async def test_cluster_and_blocking_cluster_run_the_transport():
     finally:
         await asyncio.to_thread(blocking.stop)
     assert not any(udp.is_running for udp in transports)
+
+
+@pytest.mark.asyncio
+async def test_url_without_a_port_does_not_close_the_socket():
+    urls = [free_url().with_scheme('udp') for _ in range(2)]
+    a, b = (Node.from_url(url, sender=UdpTransport(), processors={'add': len}) for url in urls)
+    async with a.sender.receiver_for(a), a, b.sender.receiver_for(b), b:
+        await a.operations.solo()
+        with pytest.raises(ValueError, match='has no port'):
+            await a.sender.write(urls[1].with_port(None), b'packet')
+        await a.operations.attach_nodes([b.url])
+        assert await b.execute('add', 'abc', timeout=30) == 3
