@@ -4,6 +4,7 @@ import asyncio
 import logging
 import sys
 import threading
+from contextvars import ContextVar
 
 import pytest
 
@@ -114,6 +115,41 @@ def test_function_that_hangs_is_logged_and_cannot_swallow_a_stop(site, caplog):
     assert 'has taken over 60 s' in caplog.text
     stop.set()
     assert client.main.result() is None
+
+
+def test_repeated_calls_share_a_task_and_its_context(site):
+    """Applications keep connections by task, as SQLAlchemy's scoped sessions do."""
+    count, calls = ContextVar('count', default=0), []
+
+    async def load():
+        count.set(count.get() + 1)
+        calls.append((asyncio.current_task(), count.get()))
+        return [site.schedule()]
+
+    site.start('a', load)
+    site.simulation.run(30)
+    tasks, counts = zip(
+        *calls[1:], strict=True
+    )  # the first list is loaded before the worker starts
+    assert (len({*tasks}), counts[:5]) == (1, (1, 2, 3, 4, 5))
+
+
+@pytest.mark.parametrize('delay', [None, 2], ids=['at once', 'between calls'])
+def test_function_that_cancels_its_task_does_not_end_the_scheduler(site, delay):
+    database = Database()
+
+    async def load():
+        if delay is None:
+            asyncio.current_task().cancel()
+        else:
+            asyncio.get_running_loop().call_later(delay, asyncio.current_task().cancel)
+        return database.rows
+
+    site.start('a', load)
+    site.simulation.run(20)
+    database.rows = [site.schedule()]
+    site.simulation.run(10)
+    assert names(site) == ['job']
 
 
 def test_plain_function_can_return_a_coroutine(site):

@@ -87,6 +87,38 @@ async def test_failed_lookup_is_logged_once_and_repeated(caplog: pytest.LogCaptu
         assert caplog.text.count('no such name') == 1
 
 
+async def test_lookups_share_a_task() -> None:
+    """Applications keep connections by task, or in context variables."""
+    tasks = []
+
+    async def find() -> list[URL]:
+        tasks.append(asyncio.current_task())
+        return urls_of('a')
+
+    async with Cluster('', peers=find, expect=1) as cluster:
+        await start(cluster, 'a')
+        await asyncio.sleep(15)
+    assert len(tasks) > 2
+    assert len({*tasks}) == 1
+
+
+async def test_late_cancellation_neither_ends_the_lookups_nor_repeats_their_warning(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    tasks: list[Any] = []
+
+    async def find() -> list[URL]:
+        tasks.append(asyncio.current_task())
+        asyncio.get_running_loop().call_later(0.05, tasks[-1].cancel)
+        raise OSError('no such name')
+
+    async with Cluster('', peers=find, expect=1) as cluster:
+        await start(cluster, 'a')
+        await asyncio.sleep(10)
+    assert 9 <= len(tasks) <= 11
+    assert caplog.text.count('no such name') == 1
+
+
 async def test_silent_voter_is_removed_only_if_the_expected_number_remains() -> None:
     async with Cluster('abc', expect=3, remove_after=5.0) as cluster:
         cluster.crash('c')
