@@ -107,6 +107,21 @@ async def test_accepted_failure_stays_accepted_but_a_new_one_is_a_problem():
         assert kinds_of_problems(cluster['a']) == ['state']
 
 
+async def test_reset_ends_the_problem_but_a_new_failure_is_one():
+    async with cluster_of(files := Files('x'), Files(), Files()) as cluster:
+        a, b = cluster['a'], cluster['b']
+        await write(cluster, 'x')
+        await b.operations.detach_nodes([a.url])
+        await cluster.until_led('bc')
+        await a.operations.reset()
+        assert 'state' not in kinds_of_problems(a)
+        files.bad = 'y'
+        await b.operations.attach_nodes([a.url])
+        await b.operations.transfer_leadership(a.url)
+        await write(cluster, 'y')
+        assert kinds_of_problems(a) == ['state']
+
+
 async def test_lost_dispute_is_repeated_but_not_for_ever():
     async with cluster_of(Files('x'), Files(), Files()) as cluster:
         sent = cluster.network.sent
