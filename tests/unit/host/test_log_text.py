@@ -4,10 +4,12 @@ import io
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
-from consensual._host.logs import FOLDER, MESSAGE_LIMIT, TRACEBACK_LIMIT
+from consensual._host.logs import FOLDER, MESSAGE_LIMIT, TRACEBACK_LIMIT, SafeLogger
 from tests.support.cluster import Cluster, fail
 from tests.support.marks import in_virtual_time
 
@@ -54,6 +56,47 @@ def test_records_of_the_program_itself_do_not_change() -> None:
     with written_by(logging.getLogger('consensual')) as stream:
         log('consensual', 'two\nlines', pathname='/srv/shop.py')
     assert stream.getvalue() == 'INFO two\nlines\n'
+
+
+class OwnLogger(logging.Logger):
+    """Its records name this file as their origin."""
+
+    def _log(self, *arguments: Any, **options: Any) -> None:
+        super()._log(*arguments, **options)
+
+
+def test_message_is_escaped_without_the_caller_lookup(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logging, '_srcfile', None)  # an optimisation from the Logging HOWTO
+    logger = logging.getLogger('consensual')
+    with written_by(logger) as stream:
+        SafeLogger(logger).warning('%s', 'two\nlines')
+    assert stream.getvalue() == 'WARNING two\\nlines\n'
+
+
+def test_logger_class_of_the_program_escapes_only_our_records() -> None:
+    """The program logs after a message that was below the level, and from inside a handler."""
+    logger = OwnLogger('shop', logging.INFO)
+
+    class Alert(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            if record.levelno == logging.ERROR:
+                logger.info('alert\nsent')
+
+    with written_by(logger) as stream:
+        logger.addHandler(Alert())
+        SafeLogger(logger).debug('unseen')
+        logger.info('own\nlines')
+        SafeLogger(logger).error('%s', 'two\nlines')
+    assert stream.getvalue() == 'INFO own\nlines\nERROR two\\nlines\nINFO alert\nsent\n'
+
+
+def test_records_that_another_logging_library_renders_do_not_change() -> None:
+    logger = OwnLogger('shop')
+    SafeLogger(logger)  # another node uses this logger directly
+    renderer = SimpleNamespace(info=lambda text: logger.info('\x1b[1m%s', text))
+    with written_by(logger) as stream:
+        SafeLogger(renderer).info('bold')
+    assert stream.getvalue() == 'INFO \x1b[1mbold\n'
 
 
 def test_text_that_cannot_be_made_does_not_end_the_caller() -> None:
