@@ -17,7 +17,8 @@ COPY requirements.txt setup.py pyproject.toml README.md LICENSE ./
 COPY consensual consensual
 # hadolint ignore=DL3013
 RUN python -m pip install --no-cache-dir '.[serve]'
-RUN useradd --system --uid 1000 consensual && install -d -o consensual -m 700 /data
+RUN useradd --system --uid 1000 --key SYS_UID_MAX=1000 consensual \
+    && install -d -o consensual -m 700 /data
 USER 1000
 VOLUME /data
 EXPOSE 8000
