@@ -10,6 +10,7 @@ import pytest
 from msgspec import Struct
 
 from consensual._handles.locks.strategy import ACQUIRE
+from consensual.machines import KeyValueStore
 from consensual.objects import command, context
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.core.sessions import Sessions
@@ -149,6 +150,11 @@ def test_attributes_must_be_separate_replicated_objects() -> None:
     stock = Stock()
     with pytest.raises(TypeError, match='two attributes of Shelf are the same object'):
         ObjectMachine(Shelf(stock, stock))
+
+
+def test_state_machine_is_told_where_it_belongs() -> None:
+    with pytest.raises(TypeError, match=r'KeyValueStore .* a state machine: .*state_machine='):
+        ObjectMachine(KeyValueStore())
 
 
 def test_invalid_initial_state_is_refused() -> None:

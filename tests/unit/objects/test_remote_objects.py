@@ -89,6 +89,12 @@ async def test_wrong_calls_are_refused_by_the_client() -> None:
             Client([free_url()]).object(type_)
 
 
+async def test_error_for_a_missing_method_lists_those_that_exist() -> None:
+    counter = Client([free_url()]).object(NewCounter)
+    with pytest.raises(AttributeError, match=r': add, increase, throw_away$'):
+        counter.discard()
+
+
 async def test_object_can_have_parts_and_aliases() -> None:
     async with cluster_of(Shop()) as urls, Client(urls) as client:
         shop = client.object(Shop)

@@ -140,7 +140,7 @@ def test_watcher_that_is_cut_off_learns_of_it_and_a_waiter_goes_on(role: int) ->
         waiting = node.call(node.machine.take())
         simulation.run(1)
         simulation.isolate(node.name)
-        with pytest.raises(NoLeader, match='may be out of date'):
+        with pytest.raises(NoLeader, match='may be out of date: try again later'):
             watching.result(limit=10)
         other.call(other.machine.add(1)).result()
         simulation.run(30)

@@ -36,20 +36,13 @@ async def test_former_voters_are_named_once_and_can_be_detached(caplog):
         await cluster.until_led('a')
 
 
-async def test_lone_node_can_start_afresh(caplog):
+@pytest.mark.parametrize(('peers', 'unlisted'), [('a', 'b, c'), ('ab', 'c')])
+async def test_node_is_not_told_to_give_up_its_data(peers, unlisted, caplog):
+    """It may be a correct member in an outage: the others were attached after its first start."""
     async with Cluster(heartbeat=0.5) as cluster:
-        (warning,) = await restart_alone(cluster, 'a', caplog)
-        assert 'afresh' in warning
-        await cluster['a'].stop()
-        await cluster.make('a', peers=urls_of('a')).start()
-        await cluster.until_led('a')
-
-
-async def test_node_that_lists_another_is_not_told_to_start_afresh(caplog):
-    async with Cluster(heartbeat=0.5) as cluster:
-        (warning,) = await restart_alone(cluster, 'ab', caplog)
-        assert 'peers: c.' in warning
-        assert 'afresh' not in warning
+        (warning,) = await restart_alone(cluster, peers, caplog)
+        assert f'peers: {unlisted}.' in warning
+        assert 'data directory' not in warning
 
 
 @pytest.mark.parametrize('peers', ['', 'abc'])
