@@ -1,0 +1,84 @@
+"""Running jobs outlast an upgrade from the last release without `abort`, and can be aborted."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from consensual import Client, NotInUse, UnknownAction
+from consensual.collections import JobStatus
+from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.integration.processes.program import Program, killed_at_the_end
+from tests.integration.processes.releases import PRESENT, code_of
+from tests.integration.releases import exports
+from tests.system.pipeline.processes import compare_states
+
+pytestmark = pytest.mark.asyncio
+
+
+async def test_jobs_in_flight_outlast_kills_a_rollback_and_the_activation(tmp_path: Path) -> None:
+    old = code_of('26908d80')
+    urls = free_urls(3)
+    flags = '--state-machine', f'{exports.__name__}:Exports'
+    nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=flags) for it in urls]
+    first, second, third = nodes
+    command = sys.executable, '-m', exports.__name__, tmp_path, *urls
+    old_worker, new_worker = (Program(command, environment=code) for code in (old, PRESENT))
+    async with (
+        started_cluster(nodes) as cluster,
+        killed_at_the_end(old_worker, new_worker, timeout=900),
+        Client(urls, timeout=120) as client,
+    ):
+        queue = client.object(exports.Exports)
+
+        async def start_long_job(worker: Program) -> int:
+            number = await queue.put('long', keep=3600)
+            assert await worker.has_printed(f'job {number} has started')
+            return number
+
+        await old_worker.start()
+        doomed, spared = await start_long_job(old_worker), await start_long_job(old_worker)
+        await new_worker.start()  # the old one is full, so this one gets all further jobs
+        stopped = await start_long_job(new_worker)
+        with pytest.raises(UnknownAction):
+            await queue.abort(stopped)
+        later = await queue.put('later')
+        assert await new_worker.has_printed(f'job {later} is postponed')
+
+        shorts = []
+        steps = (first, PRESENT), (second, PRESENT), (third, PRESENT), (first, old)
+        for node, code in (*steps, (first, PRESENT)):
+            shorts += await queue.put_many(['short'] * 10, keep=3600)
+            await cluster.client.ask_one(node.url, 'POST', '/snapshot', timeout=120.0)
+            await node.kill()
+            node.environment = code
+            await node.start()
+            await wait_until(cluster.has_converged)
+            if code is old:
+                await compare_states(node.url)
+        with pytest.raises(NotInUse):
+            await queue.abort(stopped)
+        status = await queue.status(later)
+        assert (status.attempts <= 1, status.error) == (True, '')
+
+        await cluster.client.ask('POST', '/upgrade', timeout=120.0)
+        assert [await queue.abort(each) for each in (stopped, doomed, later)] == [True] * 3
+        assert await queue.wait(stopped) == JobStatus('cancelled', 1, 'aborted')
+        assert await new_worker.has_printed(f'job {stopped} has stopped')
+        later = await queue.put('later')
+
+        async def has_reason() -> bool:
+            return await queue.status(later) == JobStatus('delayed', 0, 'PostponeJob: not yet')
+
+        await wait_until(has_reason)
+
+        # The old worker does not stop its handler, but its job is not retried.
+        await second.kill()
+        await second.start()
+        assert await queue.status(doomed) == JobStatus('taken', 1, 'aborted')
+        (tmp_path / f'fail {doomed}').touch()
+        assert await queue.wait(doomed) == JobStatus('cancelled', 1, 'OSError: asked to fail')
+        assert await queue.status(spared) == JobStatus('taken', 1)
+        assert {(await queue.wait(each)).state for each in shorts} == {'done'}
+        await wait_until(cluster.has_converged)
+        await compare_states(second.url)
