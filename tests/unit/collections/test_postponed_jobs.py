@@ -91,7 +91,7 @@ async def test_take_postpones_and_lets_the_exception_propagate(retry):
         with pytest.raises(PostponeJob):
             async with queue.take(retry=retry):
                 raise PostponeJob(60)
-        assert await queue.status(job) == JobStatus('delayed', 0, 'PostponeJob: by 60 s')
+        assert await queue.status(job) == JobStatus('delayed', 0, 'PostponeJob')
 
 
 async def test_postponing_keeps_the_policy_of_the_last_failure():
