@@ -58,9 +58,12 @@ async def test_lock_that_is_requested_during_a_pause_is_acquired_and_kept(second
 async def test_holder_loses_its_lock_in_a_pause_that_outlasts_the_lease() -> None:
     async def hold() -> None:
         async with cluster.lock('printer', ttl=TTL):
-            await asyncio.wait([await pause(cluster, 2 * TTL)])
+            snapshots.append(await pause(cluster, 2 * TTL))
+            await asyncio.wait(snapshots)
 
+    snapshots: list[asyncio.Task[None]] = []
     PausableExecutor()
     async with one_node(Counter()) as cluster:
         with pytest.raises(LockLost):
             await hold()
+        await asyncio.gather(*snapshots)
