@@ -128,7 +128,7 @@ async def test_seeds_must_be_a_list_of_http_urls_that_is_not_empty() -> None:
 
 async def test_client_can_be_used_only_inside_async_with() -> None:
     client = Client(['http://127.0.0.1:1'])
-    with pytest.raises(ClientClosed, match='async with'):
+    with pytest.raises(ClientClosed, match=r'async with.*run_coroutine_threadsafe'):
         await client.execute('add', 1)
     async with client:
         waiting = asyncio.create_task(client.query('entries'))
