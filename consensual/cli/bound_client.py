@@ -15,7 +15,7 @@ from consensual.http.client.protocol import Response
 async def make(client: RestClient, status: Status, timeout: float) -> Client:
     """Return a client, not yet open, for the first listed cluster that has a leader.
 
-    status: that of the first healthy node, from `client.ask`.
+    status: that of the first healthy node, from `RestClient.ask`.
     """
     cluster = client.cluster
     if status.get('leader') is not None or len(client.urls) == 1:
