@@ -5,15 +5,18 @@ retry starts from nothing, so on a slower link, every attempt to send a large me
 Longer deadlines for all calls would instead delay the recovery from each lost message.
 
 So deadlines grow only in a *stall*: a period in which large calls to one peer keep timing out. A
-call that begins `STALL` election timeouts into a stall is extended, to at most `PATIENCE` times the
-age of the stall. Late replies teach nothing, because a paused process would look like a slow link.
+call is large if `SLOWEST_LINK` cannot carry it within an election timeout. One that begins `STALL`
+election timeouts into a stall is extended, to at most `PATIENCE` times the age of the stall. Late
+replies teach nothing, because a paused process would look like a slow link.
 
-The extended call may be lost rather than slow. So each extension comes with a copy of the request,
-which has the usual deadline. A reply to the copy completes the call, and ends the stall.
+The extended call may be lost rather than slow. So copies of the request go beside it, one at a time
+for each peer, with the usual deadline. A reply to a copy completes the call, and ends the stall.
 
 Example: 200 kB need 14 s on the link, and the usual deadline is 1.3 s. The first four attempts
 fail. The fifth begins 5.2 s into the stall, so it may take 15.6 s, and succeeds.
 """
+
+from math import inf
 
 from msgspec import Struct
 
@@ -29,36 +32,32 @@ from consensual.raft.core.messages import (
 from consensual.raft.core.progress import LATENESS, SLOW_LINK, SLOWEST_LINK, STALL
 from consensual.raft.core.state import Settings
 
-MIN_EXTENDED_SIZE = 1 << 11
-"""A call with fewer bytes of data is never extended, because it passes wherever heartbeats do."""
-
 PATIENCE = 3
 """An extended call gets this many times as long as the stall had lasted when the call began."""
 
 
-class _Stall(Struct, frozen=True):
+class _Stall(Struct):
     """A period in which large calls to a peer kept timing out.
 
     start: when the first of these calls was sent.
-    end: when the latest of them timed out, or its extended deadline.
+    end: when one of them last reached its deadline.
+    next_copy_at: the earliest time for the next copy.
     """
 
     start: float
     end: float
+    next_copy_at: float = -inf
 
 
 class Deadlines:
-    """The deadlines of one node's calls. All times are in seconds.
-
-    needs_copies: whether extended calls are copied. A reliable link reports a loss instead.
-    """
+    """The deadlines of one node's calls. All times are in seconds."""
 
     def __init__(self, settings: Settings) -> None:
         self._timeout = settings.election_timeout
         self._chunks_in_flight = settings.chunks_in_flight
         self._lateness = LATENESS * self._timeout if settings.has_reliable_links else 0.0
         self._stalls: dict[NodeId, _Stall] = {}
-        self.needs_copies = not settings.has_reliable_links
+        self._is_reliable = settings.has_reliable_links
 
     def grace_period(self, request: Request) -> float:
         """Return how long to wait for a reply after the election timeout.
@@ -80,29 +79,44 @@ class Deadlines:
         return self._timeout + self._size_of(request) / SLOW_LINK
 
     def extend(self, request: Request, sent_at: float, now: float) -> float | None:
-        """Record that a call has reached its deadline. Return a later one, or None if it fails."""
-        size = self._size_of(request)
-        if size < MIN_EXTENDED_SIZE:
-            return None
-        peer = request.route.receiver
-        start = sent_at
-        stall = self._stalls.get(peer)
-        # A pause in the timeouts ends the stall. A retry follows within an election timeout.
-        if stall is not None and sent_at <= stall.end + self._timeout:
-            start = min(start, stall.start)
-        age, min_age = sent_at - start, STALL * self._timeout
-        limit = sent_at + min(PATIENCE * age, size / SLOWEST_LINK)
-        if age < min_age or now >= limit:
-            self._stalls[peer] = _Stall(start, now)
-            return None
-        # Later copies are rarer, which leaves most of a slow link to the original.
-        pause = 0.0 if now - sent_at < min_age else min_age - self._timeout
-        deadline = min(now + self.timeout_of_copy(request) + pause, limit)
-        self._stalls[peer] = _Stall(start, deadline)
-        return deadline
+        """Record that a call has reached its deadline. Return a later one, or None if it fails.
 
-    def end_stall(self, peer: NodeId) -> None:
-        """Return to the usual deadlines, because the peer has replied to a copy, or has left."""
+        Each extension lasts at most an election timeout, so a call ends soon after its stall.
+        """
+        longest = self._size_of(request) / SLOWEST_LINK
+        if longest <= self._timeout:
+            return None
+        stall = self._stalls.get(request.route.receiver)
+        # A pause in the timeouts ends the stall. A retry follows within an election timeout.
+        if stall is None or sent_at > stall.end + self._timeout:
+            stall = self._stalls[request.route.receiver] = _Stall(sent_at, now)
+        age = sent_at - stall.start
+        limit = sent_at + min(PATIENCE * age, longest)
+        if age < STALL * self._timeout or now >= limit:
+            stall.end = max(stall.end, now)
+            return None
+        # If the call gets its reply before this deadline, the next call still continues the stall.
+        stall.end = now + self._timeout
+        return min(stall.end, limit)
+
+    def claim_copy(self, request: Request, sent_at: float, now: float) -> bool:
+        """Return whether to send a copy of a call that was just extended."""
+        stall = self._stalls[request.route.receiver]
+        if self._is_reliable or now < stall.next_copy_at:  # a reliable link would report a loss
+            return False
+        # Later copies are rarer, which leaves most of a slow link to the original.
+        is_early = now - sent_at < STALL * self._timeout
+        pause = 0.0 if is_early else (STALL - 2) * self._timeout
+        stall.next_copy_at = now + self.timeout_of_copy(request) + pause
+        return True
+
+    def end_stall(self, peer: NodeId, now: float) -> None:
+        """Return to the usual deadlines, because the peer has replied to a copy."""
+        # Calls that are still open were sent before this start, so they are extended no further.
+        self._stalls[peer] = _Stall(now, now)
+
+    def forget(self, peer: NodeId) -> None:
+        """Drop the record of a peer that has left."""
         self._stalls.pop(peer, None)
 
     def _size_of(self, request: Request) -> int:

@@ -13,6 +13,7 @@ from consensual.raft.core.log import Command
 from consensual.raft.core.messages import Propose, Route
 from consensual.raft.driver.deadlines import Deadlines
 from consensual.raft.driver.peers import PeerClient
+from consensual.raft.errors import BulkFailed, OutcomeUnknown
 from consensual.raft.sansio import REQUEST_TYPES
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
@@ -94,9 +95,10 @@ async def test_call_stays_open_for_at_most_a_second_per_kibibyte():
     assert [seconds for _, seconds in calls[-3:]] == pytest.approx([100] * 3, abs=0.1)
 
 
-async def test_small_call_is_never_extended():
-    calls = retry(Deadlines(SETTINGS), proposal(1900), 100)
-    assert max(seconds for _, seconds in calls) < 1.1 * ELECTION_TIMEOUT
+async def test_call_is_extended_only_if_the_slowest_link_needs_over_an_election_timeout():
+    assert retry(Deadlines(SETTINGS), proposal(1000), 100)[-1][1] > 1.0
+    calls = retry(Deadlines(SETTINGS), proposal(400), 100)
+    assert max(seconds for _, seconds in calls) < 1.01 * ELECTION_TIMEOUT
 
 
 async def test_pause_in_the_timeouts_ends_a_stall():
@@ -154,6 +156,24 @@ async def test_reliable_link_gets_no_copies(monkeypatch):
         cluster.network.add(record(calls, delay(12)), kinds=PROPOSE)
         assert await cluster['b'].execute('add', TEXT, timeout=200) == 2
     assert all(earlier[1] <= later[0] for earlier, later in pairwise(calls))
+
+
+@pytest.mark.parametrize('is_bulk', [False, True])
+async def test_abandoned_command_does_not_hold_up_later_ones(is_bulk):
+    async def execute(text, timeout):
+        if not is_bulk:
+            return await cluster['b'].execute('add', text, timeout=timeout)
+        outcomes = cluster['b'].execute_many([('add', text)], timeout=timeout)
+        (outcome,) = [each async for each in outcomes]
+        return outcome.result()
+
+    async with Cluster('abc') as cluster:
+        await execute('opens the session', 5)
+        cluster.network.add(hang, kinds=PROPOSE)
+        with pytest.raises(BulkFailed if is_bulk else OutcomeUnknown):
+            await execute(TEXT, 12)
+        cluster.network.heal()
+        assert await execute('small', 2 * ELECTION_TIMEOUT) == 2
 
 
 async def test_stopped_node_leaves_no_extended_call_open():

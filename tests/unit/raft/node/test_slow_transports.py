@@ -32,8 +32,9 @@ class Network(AsyncExitStack):
         self.transport = transport
         self.nodes, self.ledgers = {}, {}
         self.links = defaultdict(asyncio.Lock)
-        self.speed = None
+        self.speed = self.slow_url = None  # without that URL, all links have the speed
         self.is_lost = lambda _url, _size: False
+        self.large_calls = self.most_large_calls = 0
 
     async def add(self, name, **options):
         sender, ledger = self.transport(self), Ledger()
@@ -56,7 +57,8 @@ class Network(AsyncExitStack):
     async def carry(self, sender, url, size):
         if self.is_lost(url, size):
             await asyncio.Future()
-        for start in range(0, size if self.speed else 0, PACKET_SIZE):
+        is_slow = self.speed is not None and self.slow_url in (None, url)
+        for start in range(0, size if is_slow else 0, PACKET_SIZE):
             async with self.links[sender, url]:
                 await asyncio.sleep(min(PACKET_SIZE, size - start) / self.speed)
 
@@ -70,8 +72,14 @@ class Calls(Sender):
         self.network = network
 
     async def send(self, *, kind, message, url):
-        await self.network.carry(self, url, len(json.dumps(message)))
-        return await self.network.nodes[url].receive(kind=kind, message=message)
+        network, size = self.network, len(json.dumps(message))
+        network.large_calls += size > 10_000
+        network.most_large_calls = max(network.most_large_calls, network.large_calls)
+        try:
+            await network.carry(self, url, size)
+        finally:
+            network.large_calls -= size > 10_000
+        return await network.nodes[url].receive(kind=kind, message=message)
 
 
 class Packets(OneWayTransport):
@@ -115,6 +123,33 @@ async def test_snapshot_arrives(transport):
         network.speed = SPEED
         await leader.operations.attach_nodes([(await network.add('c')).url], timeout=150)
         assert len(network.ledgers['c'].restored) == 1
+        assert network.most_large_calls <= 8  # seven chunks, and one copy at a time
+
+
+async def test_entries_arrive_although_the_slow_link_keeps_pausing():
+    async with Network(Calls) as network:
+        leader, _, follower = await network.form('abc')
+        await network.enter_async_context(asyncio.timeout(90))
+        network.speed, network.slow_url = SPEED, follower.url
+        await leader.execute('add', 'x' * SIZE)
+        while len(network.ledgers['c'].entries) < 4:
+            await asyncio.sleep(3)
+            async with network.links[leader.sender, follower.url]:
+                await asyncio.sleep(0.7)  # longer than an election timeout
+
+
+async def test_former_leader_cancels_its_extended_calls():
+    async with Network(Calls) as network:
+        leader, successor, follower = await network.form('abc')
+        network.is_lost = lambda url, size: url == follower.url and size > 10_000
+        await leader.execute('add', 'x' * SIZE)
+        await asyncio.sleep(15)
+        assert network.large_calls > 0
+        await leader.operations.transfer_leadership(successor.url)
+        await follower.stop()
+        network.is_lost = lambda url, _size: url == follower.url
+        await asyncio.sleep(6)  # the usual deadline of what the successor has sent
+        assert network.large_calls == 0
 
 
 async def test_leader_reports_a_voter_that_replies_but_takes_no_data():
@@ -133,12 +168,25 @@ async def test_leader_reports_a_voter_that_replies_but_takes_no_data():
         assert describe_problems(leader) == []
 
 
-async def test_voter_that_is_silent_is_not_also_behind():
+async def test_outage_of_a_voter_does_not_count_as_a_stall():
     async with Network(Calls) as network:
         leader, _, follower = await network.form('abc')
         network.is_lost = lambda url, _size: url == follower.url
         await leader.execute('add', 'x' * 20_000)
         await asyncio.sleep(12)
+        network.is_lost = lambda url, size: url == follower.url and size > 10_000
+        await asyncio.sleep(1)
+        assert describe_problems(leader) == []
+
+
+async def test_voter_that_is_silent_is_not_also_behind():
+    async with Network(Calls) as network:
+        leader, _, follower = await network.form('abc')
+        network.is_lost = lambda url, size: url == follower.url and size > 10_000
+        await leader.execute('add', 'x' * 20_000)
+        await asyncio.sleep(12)
+        network.is_lost = lambda url, _size: url == follower.url
+        await asyncio.sleep(3)
         assert [kind for kind, _ in describe_problems(leader)] == ['silent', 'majority']
 
 
