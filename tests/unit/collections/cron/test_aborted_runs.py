@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from consensual.collections import JobStatus, PostponeJob, Retry, Schedule
+from consensual import Lease, direct
+from consensual.collections import Cron, JobStatus, PostponeJob, Retry, Schedule
 from tests.unit.collections.cron.sites import at
 
 
@@ -50,3 +51,12 @@ def test_postponed_run_keeps_its_due_time_and_its_only_attempt(site):
     site.start('a', site.schedule(error=PostponeJob(2), retry=Retry(attempts=1)))
     site.visit(at(4, 9), seconds=6)
     assert site.runs == [('job', at(4, 9), 1)] * 3
+
+
+def test_nodes_queue_no_due_run_while_an_aborted_one_is_taken():
+    cron = Cron()
+    swap = direct(cron.consensual_swap)
+    assert swap(Lease(1), 'job', 0, {}, 60.0, at(4, 9))
+    direct(cron.runs.abort)(direct(cron.runs.claim)(Lease(2)).id)
+    assert not swap(Lease(1), 'job', 1, {}, 60.0, at(4, 10))
+    assert [*cron.runs.jobs] == [1]
