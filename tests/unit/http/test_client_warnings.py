@@ -54,6 +54,19 @@ def test_short_restart_and_outage_without_calls_are_not_logged(simulation, caplo
     assert count(caplog, OUTAGE) == 0
 
 
+@pytest.mark.parametrize('count_of_nodes', [1, 3])
+def test_call_just_after_an_outage_logs_nothing(simulation, caplog, count_of_nodes):
+    nodes = simulation.start_cluster(count_of_nodes)
+    for node in nodes:
+        node.crash()
+    client = simulation.client()
+    simulation.run(30)
+    for node in nodes[:2]:
+        node.restart()
+    client.call(client.query('get', {'key': 'a'}, timeout=30)).result()
+    assert count(caplog, OUTAGE) == 0
+
+
 @pytest.mark.asyncio
 @pytest.mark.more
 async def test_script_that_tries_a_lock_once_logs_that_its_token_is_wrong(caplog):
