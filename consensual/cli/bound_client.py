@@ -21,13 +21,17 @@ async def make(client: RestClient, status: Status, timeout: float) -> Client:
     if status.get('leader') is not None or len(client.urls) == 1:
         return _BoundClient(client, cluster, timeout)
     # After `solo`, the list may begin with a replica of the old cluster, which can serve no call.
+    led: list[Status] = []
     for url in client.urls:
         with suppress(RequestError):
             other = await client.ask_one(url, 'GET', '/status', timeout=HEALTH_TIMEOUT)
             if other['leader'] is not None:
-                if cluster not in (None, other['cluster_id']):
-                    warn(f'the cluster {cluster} has no leader, so the cluster of {url} is used')
-                return _BoundClient(client, other['cluster_id'], timeout)
+                if cluster in (None, other['cluster_id']):
+                    return _BoundClient(client, other['cluster_id'], timeout)
+                led.append(other)
+    if led:
+        warn(f'the cluster {cluster} has no leader, so the cluster of {led[0]["id"]} is used')
+        cluster = led[0]['cluster_id']
     return _BoundClient(client, cluster, timeout)
 
 
