@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.processes.program import Program
+from tests.support.processes.program import Program
 
 MOST_TESTS, MOST_LOGS, MOST_LINES, WIDTH = 4, 6, 8, 200
 """The limits of the reports of one run. Further failed tests are only named."""

@@ -14,7 +14,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from consensual.cli.demo.network import Network
 from consensual.cli.demo.web.controls import Controls
 from consensual.cli.demo.web.server import STREAM_LIMIT, Frames, application
-from tests.unit.http.serving import Answer, Client, ask
+from tests.support.http.serving import Answer, Client, ask
 
 pytestmark = pytest.mark.asyncio
 PAGE = Path(__file__).parents[3] / 'consensual' / 'cli' / 'demo' / 'web' / 'page'

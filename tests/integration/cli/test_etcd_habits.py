@@ -5,9 +5,9 @@ import sys
 import pytest
 
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.http.served_cluster import consensual
+from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.waiting import until
-from tests.unit.cli.served_cluster import consensual
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

@@ -3,7 +3,7 @@
 import pytest
 
 from consensual.testing.free_ports import free_url
-from tests.unit.testing.programs import run_python
+from tests.support.run_python import run_python
 
 LIST_MODULES = """
 import sys

@@ -12,8 +12,8 @@ import pytest
 from consensual.http.client.client import Client
 from consensual.raft.errors import NoLeader, OutcomeUnknown
 from tests.support.cluster import hang
+from tests.support.http.client_clusters import Load, ServedCluster
 from tests.support.waiting import until
-from tests.unit.http.client_clusters import Load, ServedCluster
 
 pytestmark = pytest.mark.asyncio
 

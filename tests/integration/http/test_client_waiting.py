@@ -15,9 +15,9 @@ from consensual import (
     with_timeout,
 )
 from consensual.testing.free_ports import free_url
+from tests.support.objects.shared_parts import Mail, Shared, take_one
+from tests.support.objects.shelf import Shelf, by_role, collect
 from tests.support.waiting import until
-from tests.unit.collections.shared_parts import Mail, Shared, take_one
-from tests.unit.objects.shelf import Shelf, by_role, collect
 
 pytestmark = pytest.mark.asyncio
 

@@ -43,7 +43,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from pydantic import BaseModel, GetPydanticSchema
 
 from consensual import Cluster, Conversion, register_type
-from tests.unit.objects.holders import Replica, exactly, make_holder
+from tests.support.objects.holders import Replica, exactly, make_holder
 
 T = TypeVar('T')
 

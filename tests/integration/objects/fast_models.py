@@ -25,7 +25,7 @@ from pydantic import (
 
 from tests.integration.objects import drawn_types as drawn
 from tests.integration.objects.drawn_types import BERLIN, Channel, Colour
-from tests.unit.objects.undecodable import Labelled, Period
+from tests.support.objects.undecodable import Labelled, Period
 
 Case = tuple[Any, list[Any]]
 """An annotation, and values that may or may not fit it."""

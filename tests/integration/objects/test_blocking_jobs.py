@@ -12,7 +12,7 @@ import pytest
 
 from consensual._handles import jobs
 from consensual.raft.errors import InvalidParameters, NodeStopped
-from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread, use_protocol
+from tests.support.objects.clusters import LIMIT, blocking_node, start_thread, use_protocol
 
 
 @pytest.fixture(autouse=True)

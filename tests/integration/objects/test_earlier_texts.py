@@ -11,7 +11,7 @@ from hypothesis import Phase, given, seed, settings
 
 from tests.integration.objects import transcripts
 from tests.integration.objects.drawn_cases import AWKWARD, LEAVES, ROOT, cases_of, drawing
-from tests.integration.releases.history import package_of
+from tests.support.history import package_of
 
 
 def transcribe(cases: list[Any], code: Path, folder: Path) -> Any:

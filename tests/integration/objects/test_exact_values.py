@@ -22,7 +22,7 @@ from consensual.objects.codec.rules import CURRENT
 from consensual.testing.free_ports import free_url
 from tests.integration.objects.drawn_cases import AWKWARD, LEAVES, Kind, cases_of, drawing
 from tests.integration.objects.drawn_types import evaluate
-from tests.unit.objects.holders import Replica, check_all_ways, exactly, make_holder
+from tests.support.objects.holders import Replica, check_all_ways, exactly, make_holder
 
 CONVERTED = {'Priced()', '(1.5, 2)', 'Pair(1)', '0', 'SparseSet(note="a")'}
 """As arguments, they get the annotated types: 1 becomes 1.0."""

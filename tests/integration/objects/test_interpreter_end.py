@@ -7,14 +7,14 @@ generators that were not finished.
 import pytest
 
 from consensual.testing.free_ports import free_url
-from tests.unit.objects.clusters import output_of
+from tests.support.objects.clusters import output_of
 
 pytestmark = pytest.mark.more
 
 OBJECTS = """
 import gc, sys
 from consensual.http import BlockingClient
-from tests.unit.objects.clusters import blocking_node
+from tests.support.objects.clusters import blocking_node
 
 client = BlockingClient([sys.argv[1]])
 cluster, closed = blocking_node(), blocking_node()

@@ -3,7 +3,7 @@
 from pydantic import BaseModel
 
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.migrating import check_refusal, holder, migrate, store
+from tests.support.objects.migrating import check_refusal, holder, migrate, store
 
 pytestmark = in_virtual_time
 

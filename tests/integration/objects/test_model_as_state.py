@@ -8,7 +8,7 @@ import pytest
 from consensual import command, direct, query
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.schema.compatibility import activate_schema, find_missing
-from tests.unit.objects.clusters import three_nodes
+from tests.support.objects.clusters import three_nodes
 
 T = TypeVar('T')
 checked = []

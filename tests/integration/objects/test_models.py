@@ -19,9 +19,9 @@ from consensual.objects.machine import ObjectMachine
 from consensual.raft.chunks import SIZE
 from consensual.raft.errors import InvalidParameters, NotInUse
 from consensual.raft.schema.compatibility import find_missing
-from tests.unit.objects.clusters import output_of
-from tests.unit.objects.holders import Replica, check_all_ways, exactly, make_holder
-from tests.unit.objects.snapshot_lines import read, write
+from tests.support.objects.clusters import output_of
+from tests.support.objects.holders import Replica, check_all_ways, exactly, make_holder
+from tests.support.objects.snapshot_lines import read, write
 
 T = TypeVar('T')
 

@@ -8,8 +8,8 @@ import pydantic.dataclasses
 import pytest
 
 from consensual.objects import command
-from tests.unit.objects.clusters import one_node
-from tests.unit.objects.machines import apply, started
+from tests.support.objects.clusters import one_node
+from tests.support.objects.machines import apply, started
 
 
 def test_pydantic_dataclass_can_be_the_state() -> None:

@@ -19,11 +19,17 @@ from consensual.collections import Queue
 from consensual.raft.errors import BulkFailed, InvalidParameters, ProcessorFailed
 from consensual.testing import Simulation
 from tests.integration.objects.drawn_types import BERLIN, Channel, Counting, Loose
+from tests.support.http.serving import ask, served
 from tests.support.marks import seeds
-from tests.unit.http.serving import ask, served
-from tests.unit.objects.clusters import one_node
-from tests.unit.objects.holders import exactly
-from tests.unit.objects.undecodable import DataclassPeriod, Labelled, Period, Rate, fill_in_minutes
+from tests.support.objects.clusters import one_node
+from tests.support.objects.holders import exactly
+from tests.support.objects.undecodable import (
+    DataclassPeriod,
+    Labelled,
+    Period,
+    Rate,
+    fill_in_minutes,
+)
 
 
 class Case(NamedTuple):

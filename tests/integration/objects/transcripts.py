@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.integration.objects.drawn_types import evaluate
-from tests.unit.objects.holders import Replica, exactly
+from tests.support.objects.holders import Replica, exactly
 
 REFUSED = 'refused'
 

@@ -7,8 +7,8 @@ import re
 from pathlib import Path
 
 from consensual.raft.core.versions import RELEASE
-from tests.integration.processes.releases import Code, code_in
-from tests.integration.releases.history import copy_present
+from tests.support.history import copy_present
+from tests.support.processes.releases import Code, code_in
 
 EDITS = {
     'raft/core/versions.py': (rf'(?m)^RELEASE = {RELEASE}$', f'RELEASE = {RELEASE + 1}'),

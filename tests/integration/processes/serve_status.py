@@ -7,7 +7,7 @@ from typing import Any
 from yarl import URL
 
 from consensual.cli.rest_client import RestClient
-from tests.integration.processes.cluster import Process, wait_until
+from tests.support.processes.cluster import Process, wait_until
 
 TIMEOUT = 40
 """Seconds that `consensual serve` may take to fail."""

@@ -13,8 +13,6 @@ from yarl import URL
 
 from consensual.cli.rest_client import RestClient
 from consensual.storage.backup import read_backup
-from tests.integration.processes.cluster import Process, free_urls, local_cluster, wait_until
-from tests.integration.processes.program import killed_at_the_end
 from tests.integration.processes.serve_status import (
     has_logged,
     run_serve,
@@ -22,8 +20,10 @@ from tests.integration.processes.serve_status import (
     wait_until_leader,
     wait_until_voter,
 )
-from tests.unit.cli.served_cluster import consensual
-from tests.unit.http.restoring import restored
+from tests.support.http.restoring import restored
+from tests.support.http.served_cluster import consensual
+from tests.support.processes.cluster import Process, free_urls, local_cluster, wait_until
+from tests.support.processes.program import killed_at_the_end
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

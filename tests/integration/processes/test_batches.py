@@ -13,11 +13,11 @@ from yarl import URL
 from consensual.http import Client, Receiver, Sender
 from consensual.raft import Node, Stored, communication
 from consensual.storage import SQLiteStorage
-from tests.integration.processes.cluster import Process, free_urls, wait_until
-from tests.integration.processes.program import killed_at_the_end
-from tests.system.crashes.ledger import SummarisingLedger
+from tests.support.processes.cluster import Process, free_urls, wait_until
+from tests.support.processes.program import killed_at_the_end
+from tests.support.processes.summarising_ledger import SummarisingLedger
 
-FLAGS = '--state-machine', 'tests.system.crashes.ledger:SummarisingLedger'
+FLAGS = '--state-machine', 'tests.support.processes.summarising_ledger:SummarisingLedger'
 TIMEOUT = 60.0
 BURST = 20
 

@@ -9,8 +9,8 @@ import pytest
 from consensual import Client, with_timeout
 from consensual.collections import Queue, Retry
 from tests.integration.processes import broken_logging
-from tests.integration.processes.cluster import free_urls
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.cluster import free_urls
+from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.waiting import until
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.integration.processes.cluster import Process, free_urls
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.releases import PRESENT, code_of
+from tests.support.processes.cluster import Process, free_urls
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.releases import PRESENT, code_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

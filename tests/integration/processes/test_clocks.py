@@ -10,8 +10,8 @@ from time import monotonic
 
 import pytest
 
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
-from tests.integration.processes.load import running_load
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.load import running_load
 
 LIBRARY = next(Path('/usr/lib').glob('*/faketime/libfaketime.so.1'), None)
 pytestmark = [

@@ -12,15 +12,15 @@ from aiohttp import ClientSession
 from yarl import URL
 
 from consensual.cli.rest_client import RestClient
-from tests.integration.processes.cluster import (
+from tests.support.http.raw_connections import tcp_connection_to
+from tests.support.processes.cluster import (
     Cluster,
     Process,
     free_urls,
     started_cluster,
     wait_until,
 )
-from tests.integration.processes.program import killed_at_the_end
-from tests.unit.http.raw_connections import tcp_connection_to
+from tests.support.processes.program import killed_at_the_end
 
 TOKEN = 'swordfish'  # noqa: S105
 DESCRIPTORS = 128

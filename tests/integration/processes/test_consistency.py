@@ -23,9 +23,9 @@ from yarl import URL
 from consensual.cli.rest_client import RequestError, RestClient
 from consensual.http import Client
 from consensual.raft.errors import ProcessorFailed
-from tests.integration.processes.cluster import free_urls, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
 from tests.integration.processes.till import Payment, Sale, Till
+from tests.support.processes.cluster import free_urls, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.processes.cluster import wait_until
 from tests.integration.processes.large_shop import NUMBER
+from tests.support.processes.cluster import wait_until
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from tests.integration.processes import rights
-from tests.integration.processes.cluster import (
+from tests.support.processes import rights
+from tests.support.processes.cluster import (
     Cluster,
     Process,
     free_urls,
     started_cluster,
     wait_until,
 )
-from tests.integration.processes.load import running_load
+from tests.support.processes.load import running_load
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -9,10 +9,10 @@ from random import Random
 import pytest
 from yarl import URL
 
-from tests.integration.processes.cluster import free_urls, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
 from tests.support.marks import seeds
 from tests.support.pages import ROOT, blocks, environment
+from tests.support.processes.cluster import free_urls, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 
 pytestmark = pytest.mark.asyncio
 

@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from consensual.cli.rest_client import MISUSED, UNAVAILABLE, RestClient
-from tests.integration.processes.cluster import (
+from tests.support.pages import ROOT
+from tests.support.processes.cluster import (
     Cluster,
     Process,
     free_urls,
     local_cluster,
     wait_until,
 )
-from tests.integration.processes.program import killed_at_the_end
-from tests.support.pages import ROOT
+from tests.support.processes.program import killed_at_the_end
 
 pytestmark = pytest.mark.asyncio
 

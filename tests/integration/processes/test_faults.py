@@ -12,8 +12,8 @@ import pytest
 import pytest_asyncio
 
 from consensual.http import Client
-from tests.integration.processes.cluster import Cluster, Process, local_cluster, wait_until
-from tests.integration.processes.load import running_load
+from tests.support.processes.cluster import Cluster, Process, local_cluster, wait_until
+from tests.support.processes.load import running_load
 
 pytestmark = pytest.mark.asyncio
 

@@ -16,7 +16,7 @@ from yarl import URL
 
 from consensual.http import BlockingClient
 from consensual.testing.free_ports import free_url
-from tests.unit.objects.stock import Stock
+from tests.support.objects.stock import Stock
 
 pytestmark = [
     pytest.mark.more,
@@ -27,7 +27,7 @@ BLOCKING = """
 import os, sys, time, warnings
 warnings.simplefilter('ignore')  # later versions of Python warn of fork()
 from consensual import BlockingCluster
-from tests.unit.objects.stock import Stock
+from tests.support.objects.stock import Stock
 
 url = sys.argv[1]
 with BlockingCluster(url, peers=[url], state=Stock(), data=None):
@@ -43,7 +43,7 @@ ASYNC = """
 import asyncio, multiprocessing, os, signal, sys, time, warnings
 warnings.simplefilter('ignore')
 from consensual import Cluster
-from tests.unit.objects.stock import Stock
+from tests.support.objects.stock import Stock
 
 def work():
     print(os.getpid(), flush=True)

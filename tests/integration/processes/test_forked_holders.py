@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.integration.processes.cluster import local_cluster
+from tests.support.processes.cluster import local_cluster
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -3,7 +3,7 @@
 import pytest
 
 from consensual._host.forked_job import IS_SUPPORTED
-from tests.unit.objects.clusters import output_of
+from tests.support.objects.clusters import output_of
 
 PROGRAM = """
 import gc, threading, warnings, weakref

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from consensual import Client
-from tests.integration.processes import relay
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes import relay
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 
 
 @pytest.mark.asyncio

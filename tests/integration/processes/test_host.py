@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.program import Program, killed_at_the_end
 
 
 @pytest.mark.more

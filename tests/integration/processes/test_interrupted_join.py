@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from consensual.http import Client
-from tests.integration.processes.cluster import free_urls
 from tests.integration.processes.deposits import running_bank
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.cluster import free_urls
+from tests.support.processes.program import Program, killed_at_the_end
 
 
 @pytest.mark.skipif(not hasattr(signal, 'SIGSTOP'), reason='needs SIGSTOP')

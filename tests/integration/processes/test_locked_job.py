@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.integration.processes.cluster import free_urls
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.cluster import free_urls
+from tests.support.processes.program import Program, killed_at_the_end
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

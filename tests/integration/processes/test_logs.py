@@ -9,9 +9,9 @@ import pytest
 from consensual.cli.rest_client import RequestError, RestClient
 from consensual.http import Client
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.cluster import Process
-from tests.integration.processes.program import killed_at_the_end
 from tests.integration.processes.serve_status import wait_until_leader
+from tests.support.processes.cluster import Process
+from tests.support.processes.program import killed_at_the_end
 
 FORGED = '\n2026-01-01 00:00:00,000 INFO forged \x1b[2J'
 REFUSED = 20

@@ -19,8 +19,8 @@ from consensual.etcd.requests import TOTAL_LIMIT
 from consensual.http import Client
 from consensual.raft.errors import ConsensualError, ProcessorFailed
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.cluster import Process, started_cluster
-from tests.system.etcd.grpc_connection import OPTIONS
+from tests.support.etcd.grpc_connection import OPTIONS
+from tests.support.processes.cluster import Process, started_cluster
 
 pytestmark = [
     pytest.mark.asyncio,

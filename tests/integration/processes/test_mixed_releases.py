@@ -17,17 +17,17 @@ from yarl import URL
 
 from consensual.cli.rest_client import RequestError, RestClient
 from consensual.raft import RELEASE
-from tests.integration.processes.cluster import (
+from tests.integration.processes.later_release import later_release
+from tests.integration.releases.inventory import is_in_ci, read_releases
+from tests.support.processes.cluster import (
     Cluster,
     Process,
     free_urls,
     started_cluster,
     wait_until,
 )
-from tests.integration.processes.later_release import later_release
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.releases import PRESENT, Code, code_of
-from tests.integration.releases.inventory import is_in_ci, read_releases
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.releases import PRESENT, Code, code_of
 
 pytestmark = pytest.mark.asyncio
 

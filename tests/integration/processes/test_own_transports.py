@@ -17,9 +17,11 @@ from aiohttp import ClientSession
 
 from consensual.http import BlockingClient, Client
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.own_transport import Office
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.transport_cluster import (
+from tests.support.http.served_cluster import Output, consensual
+from tests.support.pages import ROOT, environment
+from tests.support.processes.own_transport import Office
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.transport_cluster import (
     LIMIT,
     TOKEN,
     TRANSPORTS,
@@ -27,9 +29,7 @@ from tests.integration.processes.transport_cluster import (
     leader_first,
     running_members,
 )
-from tests.support.pages import ROOT, environment
 from tests.support.waiting import until
-from tests.unit.cli.served_cluster import Output, consensual
 
 pytestmark = [
     pytest.mark.asyncio,

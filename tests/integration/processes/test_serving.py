@@ -18,8 +18,6 @@ from consensual.raft.errors import InvariantViolated, UnknownAction
 from consensual.storage import SQLiteStorage
 from consensual.testing.free_ports import free_url
 from consensual.tls import client_context
-from tests.integration.processes.cluster import Process, free_urls, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
 from tests.integration.processes.serve_status import (
     has_logged,
     run_serve,
@@ -27,7 +25,9 @@ from tests.integration.processes.serve_status import (
     wait_until_leader,
     wait_until_voter,
 )
-from tests.unit.objects.stock import Stock
+from tests.support.objects.stock import Stock
+from tests.support.processes.cluster import Process, free_urls, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 
 CLIENT_TOKEN = 'swordfish'  # noqa: S105 - only for these tests
 
@@ -169,7 +169,7 @@ async def test_node_needs_no_program_for_a_class_with_commands(tmp_path: Path) -
     """
     program_url, url = free_urls(2)
     peers = program_url, url
-    process = Process(url, tmp_path, flags=['--state-machine', 'tests.unit.objects.stock:Stock'])
+    process = Process(url, tmp_path, flags=['--state-machine', 'tests.support.objects.stock:Stock'])
     cluster = objects.Cluster(program_url, peers=peers, state=NewStock(), data=None)
     async with killed_at_the_end(process), RestClient([url]) as client:
         await process.start('--peers', *peers)
@@ -188,7 +188,9 @@ async def test_node_needs_no_program_for_a_class_with_commands(tmp_path: Path) -
 @pytest.mark.asyncio
 async def test_class_with_commands_is_served_alone_and_after_a_restart(tmp_path: Path) -> None:
     process = Process(
-        free_url(), tmp_path, flags=['--solo', '--state-machine', 'tests.unit.objects.stock:Stock']
+        free_url(),
+        tmp_path,
+        flags=['--solo', '--state-machine', 'tests.support.objects.stock:Stock'],
     )
 
     async def is_taken() -> bool:
@@ -213,7 +215,7 @@ async def test_node_continues_with_the_data_of_a_program(tmp_path: Path) -> None
     url = free_url()
     async with objects.Cluster(url, peers=[url], state=Stock(), data=tmp_path) as cluster:
         assert await cluster.state.take('apple', 3)
-    process = Process(url, tmp_path, flags=['--state-machine', 'tests.unit.objects.stock:Stock'])
+    process = Process(url, tmp_path, flags=['--state-machine', 'tests.support.objects.stock:Stock'])
     async with killed_at_the_end(process), RestClient([url]) as client:
         await process.start('--peers', url)
         assert await client.ask('POST', '/left', {'item': 'apple'}) == 0

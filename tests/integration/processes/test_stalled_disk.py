@@ -11,7 +11,7 @@ from time import monotonic
 import pytest
 
 from consensual.http import Client
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
 
 COMPILER = shutil.which('cc')
 

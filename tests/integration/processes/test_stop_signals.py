@@ -11,9 +11,9 @@ from time import monotonic
 
 import pytest
 
-from tests.integration.processes.cluster import Process, free_urls
-from tests.integration.processes.program import killed_at_the_end
 from tests.support.pages import ROOT
+from tests.support.processes.cluster import Process, free_urls
+from tests.support.processes.program import killed_at_the_end
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -8,7 +8,7 @@ from time import monotonic
 import pytest
 
 from consensual.http.client.client import Client
-from tests.integration.processes.cluster import local_cluster, wait_until
+from tests.support.processes.cluster import local_cluster, wait_until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

@@ -8,9 +8,9 @@ from typing import NamedTuple
 import pytest
 
 from tests.integration.processes import lock_client
-from tests.integration.processes.cluster import local_cluster, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.releases import PRESENT, code_of
+from tests.support.processes.cluster import local_cluster, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.releases import PRESENT, code_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

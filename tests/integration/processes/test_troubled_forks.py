@@ -8,9 +8,9 @@ import pytest
 
 from consensual.cli.rest_client import RestClient
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.cluster import Process
-from tests.integration.processes.program import Program, killed_at_the_end
 from tests.integration.processes.serve_status import wait_until_leader
+from tests.support.processes.cluster import Process
+from tests.support.processes.program import Program, killed_at_the_end
 
 pytestmark = [
     pytest.mark.more,

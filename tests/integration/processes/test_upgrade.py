@@ -8,9 +8,9 @@ from signal import SIGINT, SIGKILL, Signals
 
 import pytest
 
-from tests.integration.processes.cluster import free_urls
 from tests.integration.processes.orders import NEW_CALLS
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.cluster import free_urls
+from tests.support.processes.program import Program, killed_at_the_end
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from consensual.cli.rest_client import DONE, FAILED
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

@@ -7,11 +7,11 @@ import pytest
 
 from consensual import Client, NotInUse, UnknownAction
 from consensual.collections import JobStatus
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.releases import PRESENT, code_of
 from tests.integration.releases import exports
-from tests.system.pipeline.processes import compare_states
+from tests.support.pipeline.processes import compare_states
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.releases import PRESENT, code_of
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.releases.history import ROOT, package_of, run_with
 from tests.integration.releases.inventory import read_releases
+from tests.support.history import ROOT, package_of, run_with
 
 WITH_PEERS = [it['commit'] for number, it in read_releases().items() if number and 'commit' in it]
 

@@ -8,11 +8,11 @@ import sys
 import pytest
 
 from consensual.collections import Queue
-from tests.integration.processes.releases import code_of
 from tests.integration.releases.archives import RELEASES, unpack
 from tests.integration.releases.shop import Shop
 from tests.integration.releases.states import open_shop
-from tests.unit.objects.migrating import back_up, migrate, restored, start
+from tests.support.objects.migrating import back_up, migrate, restored, start
+from tests.support.processes.releases import code_of
 
 pytestmark = pytest.mark.asyncio
 

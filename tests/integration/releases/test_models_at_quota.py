@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from consensual import Client
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
-from tests.integration.processes.releases import PRESENT, code_of
 from tests.integration.releases import orders
 from tests.integration.releases.orders import Shop, make_order
-from tests.system.pipeline.processes import compare_states
+from tests.support.pipeline.processes import compare_states
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.releases import PRESENT, code_of
 
 
 @pytest.mark.asyncio

@@ -10,10 +10,10 @@ import pytest
 from aiohttp import ClientError, ClientSession
 
 from consensual import Client
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
-from tests.integration.processes.program import Program
-from tests.integration.processes.releases import PRESENT, code_of
 from tests.integration.releases import poisoned
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.program import Program
+from tests.support.processes.releases import PRESENT, code_of
 
 pytestmark = pytest.mark.asyncio
 

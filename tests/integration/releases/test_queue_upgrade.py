@@ -9,11 +9,11 @@ import pytest
 from consensual import Client
 from consensual.raft.errors import NotInUse
 from consensual.raft.records import RELEASE
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
-from tests.integration.processes.program import killed_at_the_end
-from tests.integration.processes.releases import PRESENT, Code, code_of
-from tests.system.pipeline.processes import NODE_FLAGS, Worker, compare_states, count_unfinished
-from tests.system.pipeline.stages import KEEP, STAGES, Page, Pipeline, result_of
+from tests.support.pipeline.processes import NODE_FLAGS, Worker, compare_states, count_unfinished
+from tests.support.pipeline.stages import KEEP, STAGES, Page, Pipeline, result_of
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.program import killed_at_the_end
+from tests.support.processes.releases import PRESENT, Code, code_of
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -12,9 +12,9 @@ import pytest
 
 from consensual import Client
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.releases import code_of
 from tests.integration.releases import diary
 from tests.integration.releases.diary import Diary, Labels, Meeting, Room, make_node
+from tests.support.processes.releases import code_of
 
 NINE = datetime(2026, 3, 28, 9, tzinfo=ZoneInfo('Europe/Berlin'))
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from consensual.raft import RELEASE
-from tests.integration.releases.history import ROOT, package_of, run_with
 from tests.integration.releases.inventory import read_releases
+from tests.support.history import ROOT, package_of, run_with
 
 PROGRAM = """
 import asyncio, sys

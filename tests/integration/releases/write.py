@@ -12,8 +12,8 @@ import tarfile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.integration.releases.history import ROOT, extract
 from tests.integration.releases.inventory import read_releases
+from tests.support.history import ROOT, extract
 
 
 def main(number: int) -> None:

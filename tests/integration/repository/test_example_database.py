@@ -9,8 +9,8 @@ from unittest.mock import patch
 import pytest
 
 from consensual import direct
+from tests.support.objects.clusters import one_node
 from tests.support.pages import ROOT
-from tests.unit.objects.clusters import one_node
 
 with patch('consensual.register_type'):  # its conversion of arrays would reach the other tests
     Database = run_path(str(ROOT / 'examples' / 'foreign_types' / 'foreign_parts.py'))['Database']

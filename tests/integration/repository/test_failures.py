@@ -1,10 +1,10 @@
 """The report on a failed test, which CI repeats at its end, has the logs of the processes."""
 
-from tests.unit.testing.programs import NO_PLUGINS, run_python
+from tests.support.run_python import NO_PLUGINS, run_python
 
 FAILING_TEST = """
 import asyncio, sys
-from tests.integration.processes.program import Program
+from tests.support.processes.program import Program
 
 async def print_numbers():
     program = await Program([sys.executable, '-c', 'for n in range(100): print(n)']).start()

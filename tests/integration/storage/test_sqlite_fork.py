@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.storage.programs import program
-from tests.unit.storage.sqlite_files import commands_in
+from tests.support.sqlite.programs import program
+from tests.support.sqlite.sqlite_files import commands_in
 
 pytestmark = [
     pytest.mark.asyncio,

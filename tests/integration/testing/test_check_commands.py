@@ -22,8 +22,8 @@ from consensual.testing import CopiesDiffer, check_commands
 from consensual.testing.determinism.definitions import dumps
 from consensual.testing.determinism.hosts import Host
 from consensual.testing.determinism.process import Call, Request
-from tests.unit.testing.careless_state import CASES
-from tests.unit.testing.programs import run_python
+from tests.integration.testing.careless_state import CASES
+from tests.support.run_python import run_python
 
 QUICK = 'AgeOfMembers', 'TagsInOneText', 'InvoiceNumbers'
 """Classes that are checked in each run. Together, the others take longer."""

@@ -8,7 +8,14 @@ import pytest
 from consensual.raft.errors import ProcessorFailed
 from consensual.testing import InvariantsBroken, Simulation, check_commands, settle
 from consensual.testing.hash_order import find_difference
-from tests.unit.testing.correct_machines import MACHINES, OBJECTS, Calendar, Notes, Refuses, Visit
+from tests.integration.testing.correct_machines import (
+    MACHINES,
+    OBJECTS,
+    Calendar,
+    Notes,
+    Refuses,
+    Visit,
+)
 
 TEXTS = [f'note {letter} of {letter * 2}' for letter in 'qwertyuiopasdfghjklzxcvbnm0123456789']
 """More than `MOST_RESTARTS`, so that a restarted process applies several commands."""

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.testing.programs import NO_PLUGINS, ROOT, run_python
+from tests.support.run_python import NO_PLUGINS, ROOT, run_python
 
 EXAMPLE = ROOT / 'examples' / 'test_my_counter.py'
 PYTEST = '-m', 'pytest', '-p', 'no:cacheprovider'

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from consensual.testing import check_commands
-from tests.unit.testing.random_classes import HEADER, write_class
+from tests.integration.testing.random_classes import HEADER, write_class
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ from consensual.testing import (
 )
 from consensual.testing.faults import Isolate
 from consensual.testing.hash_order import find_difference
-from tests.unit.testing import ticket_shop as shop
+from tests.integration.testing import ticket_shop as shop
 
 
 class Orders(Model[int]):

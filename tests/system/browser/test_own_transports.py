@@ -10,17 +10,17 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from yarl import URL
 
-from tests.integration.processes.transport_cluster import (
+from tests.support.browser import DESKTOP, FIND_LAYOUT_PROBLEMS, NEEDS_BROWSER, set_screen
+from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.support.http.served_cluster import consensual
+from tests.support.processes.transport_cluster import (
     TOKEN,
     TRANSPORTS,
     Member,
     leader_first,
     running_members,
 )
-from tests.support.browser import DESKTOP, FIND_LAYOUT_PROBLEMS, NEEDS_BROWSER, set_screen
-from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
 from tests.system.browser.demo_page import text, until
-from tests.unit.cli.served_cluster import consensual
 
 pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]
 

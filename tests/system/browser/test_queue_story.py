@@ -12,17 +12,17 @@ from selenium.webdriver import Chrome
 from consensual import Client
 from consensual.collections import Queue, QueueSizes
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.cluster import (
+from tests.support.browser import NEEDS_BROWSER
+from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.support.processes.cluster import (
     Cluster,
     Process,
     free_urls,
     started_cluster,
     wait_until,
 )
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.releases import PRESENT, code_of
-from tests.support.browser import NEEDS_BROWSER
-from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.releases import PRESENT, code_of
 from tests.system.browser import post
 from tests.system.browser.demo_page import open_page, text, until
 from tests.system.browser.post import BACKLOG, CONCURRENCY, CRASHED, POISON, Mail, Post

@@ -14,9 +14,9 @@ from consensual import Cluster
 from consensual.collections import Cron, Retry, Schedule
 from consensual.collections.cron.plans import Plan
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.program import Program
 from tests.support.browser import NEEDS_BROWSER, set_screen
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.support.processes.program import Program
 from tests.system.browser.demo_page import open_page, text, until
 
 pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]

@@ -9,8 +9,8 @@ from typing import Self
 from aiohttp import ClientError, ClientSession, ClientTimeout
 from yarl import URL
 
-from tests.integration.processes.cluster import free_urls, local_cluster, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.cluster import free_urls, local_cluster, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 
 SIZE = 3
 START_TIMEOUT = 60

@@ -16,7 +16,7 @@ from uuid import uuid4
 import pytest
 import pytest_asyncio
 
-from tests.integration.processes.cluster import wait_until
+from tests.support.processes.cluster import wait_until
 from tests.system.clients.patroni_client import Patroni, running_patroni
 from tests.system.clients.stores import Store
 

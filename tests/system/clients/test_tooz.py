@@ -11,7 +11,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.program import Program, killed_at_the_end
 from tests.system.clients.stores import Store
 
 pytestmark = [pytest.mark.asyncio(loop_scope='module'), pytest.mark.more]

@@ -22,22 +22,22 @@ from typing import Any
 from msgspec import Struct, field
 
 from consensual.cli.rest_client import RequestError
-from tests.integration.processes.cluster import (
+from tests.support.processes.cluster import (
     Cluster,
     Process,
     free_urls,
     started_cluster,
     wait_until,
 )
+from tests.support.sqlite.sqlite_files import written_in
 from tests.system.crashes.judge import Judge
 from tests.system.crashes.killing import Broken
-from tests.unit.storage.sqlite_files import written_in
 
 CALLERS = 8
 TIMEOUT = 20.0
 """Seconds in which a restarted node must catch up."""
 
-LEDGER = 'tests.system.crashes.ledger:SummarisingLedger'
+LEDGER = 'tests.support.processes.summarising_ledger:SummarisingLedger'
 """The state machine of the nodes."""
 
 ADVICE = re.compile(r'`consensual (storage discard .+? --node URL)`')

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from tests.system.crashes.ledger import numbers_of
+from tests.support.processes.summarising_ledger import numbers_of
 
 SHOWN = 5
 """How many commands an error names."""

@@ -13,7 +13,7 @@ from consensual.raft import ConsensualError, NodeStatus
 from consensual.testing import Call, ProcessCrashed, Simulation, settle
 from consensual.testing.invariants.liveness import state_of
 from consensual.testing.simulation.node import SimulatedNode
-from tests.system.crashes.ledger import SummarisingLedger, numbers_of
+from tests.support.processes.summarising_ledger import SummarisingLedger, numbers_of
 
 SEED = 1
 WRITE_TIME = 0.002

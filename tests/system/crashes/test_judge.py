@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Any
 
+from tests.support.processes.summarising_ledger import SummarisingLedger
 from tests.system.crashes.judge import Judge
-from tests.system.crashes.ledger import SummarisingLedger
 
 
 def state_of(*numbers: int) -> Any:

@@ -2,7 +2,7 @@
 
 from itertools import permutations
 
-from tests.system.crashes.ledger import SummarisingLedger, add, numbers_of
+from tests.support.processes.summarising_ledger import SummarisingLedger, add, numbers_of
 
 
 def test_runs_do_not_depend_on_the_order_of_the_numbers() -> None:

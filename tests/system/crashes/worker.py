@@ -26,7 +26,7 @@ from yarl import URL
 
 from consensual.raft import Node, Write, communication
 from consensual.storage import SQLiteStorage
-from tests.system.crashes.ledger import SummarisingLedger
+from tests.support.processes.summarising_ledger import SummarisingLedger
 
 URLS = [URL.build(scheme='http', host=name, port=6000) for name in ('alice', 'bob', 'carol')]
 HEARTBEAT = 0.02

@@ -17,9 +17,9 @@ from yarl import URL
 
 from consensual import Client
 from consensual.collections import Cron
-from tests.integration.processes.cluster import free_urls, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.releases import PRESENT
+from tests.support.processes.cluster import free_urls, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.releases import PRESENT
 from tests.system.cron import process
 
 VICTIMS = 'owner', 'leader'

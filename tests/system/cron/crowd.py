@@ -14,9 +14,9 @@ from tempfile import TemporaryDirectory
 
 from consensual import Client
 from consensual.collections import Cron, QueueSizes
-from tests.integration.processes.cluster import free_urls
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.releases import PRESENT
+from tests.support.processes.cluster import free_urls
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.releases import PRESENT
 from tests.support.waiting import until
 from tests.system.cron import crowd_process
 

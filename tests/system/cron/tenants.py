@@ -21,9 +21,9 @@ from psycopg.rows import namedtuple_row
 
 from consensual import Client
 from consensual.collections import Cron
-from tests.integration.processes.cluster import free_urls, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
 from tests.support.pages import ROOT
+from tests.support.processes.cluster import free_urls, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 from tests.system.frameworks.database import running_postgresql, write_advice
 
 CONCURRENCY = 20

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any
 
-from tests.system.etcd.connection import Answer, Connection
+from tests.support.etcd.connection import Answer, Connection
+from tests.support.etcd.grpc_connection import GrpcConnection
 from tests.system.etcd.examples import EVERYTHING
-from tests.system.etcd.grpc_connection import GrpcConnection
 from tests.system.etcd.sequences import LEASES, Body, Expiry, Outage, Pages, Request, Step, Watch
 
 # Put after each sequence: when its event has arrived, all events of the sequence have. It is

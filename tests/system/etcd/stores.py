@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from consensual.testing.free_ports import free_url
-from tests.system.etcd.connection import Answer, Connection
+from tests.support.etcd.connection import Answer, Connection
 from tests.system.etcd.nodes import TIMEOUT, wait_for
 from tests.system.etcd.server import Server
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.etcd import frames as f
+from tests.support.etcd.frames import PREFACE, RANGE, WATCH, Requests, frame
 from tests.system.etcd.nodes import Nodes
-from tests.unit.etcd import frames as f
-from tests.unit.etcd.frames import PREFACE, RANGE, WATCH, Requests, frame
 
 pytestmark = pytest.mark.long  # on an overloaded machine, there may be elections without a flood
 

@@ -17,8 +17,8 @@ from consensual.testing import History, check
 from consensual.testing.linearizability.check import Violation
 from consensual.testing.linearizability.history import Operation, Returned
 from consensual.testing.models import KeyValue
+from tests.support.etcd.grpc_connection import OPTIONS
 from tests.support.waiting import until
-from tests.system.etcd.grpc_connection import OPTIONS
 from tests.system.etcd.nodes import TIMEOUT, Nodes
 
 pytestmark = [pytest.mark.more, pytest.mark.asyncio]

@@ -15,7 +15,7 @@ import aetcd
 import pytest
 
 from consensual.testing.free_ports import free_url
-from tests.system.etcd.grpc_connection import GrpcConnection
+from tests.support.etcd.grpc_connection import GrpcConnection
 from tests.system.etcd.nodes import TIMEOUT, Nodes, wait_for
 
 pytestmark = pytest.mark.more

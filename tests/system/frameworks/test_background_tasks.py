@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from consensual.collections import Queue
+from tests.support.objects.workers import one_node
 from tests.support.pages import ROOT, blocks
 from tests.support.waiting import until
-from tests.unit.collections.workers import one_node
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

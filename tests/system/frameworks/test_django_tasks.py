@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.cluster import Process
-from tests.integration.processes.program import Program, killed_at_the_end
 from tests.support.pages import ROOT
+from tests.support.processes.cluster import Process
+from tests.support.processes.program import Program, killed_at_the_end
 
 pytest.importorskip('django', minversion='6')
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientConnectionError, ClientSession
 
-from tests.integration.processes.cluster import free_urls, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
 from tests.support.pages import ROOT
+from tests.support.processes.cluster import free_urls, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

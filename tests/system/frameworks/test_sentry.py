@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.unit.objects.clusters import output_of
+from tests.support.objects.clusters import output_of
 
 pytest.importorskip('sentry_sdk')
 

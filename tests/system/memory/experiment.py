@@ -19,14 +19,14 @@ from yarl import URL
 from consensual import Client
 from consensual.etcd.grpc.messages import class_of
 from consensual.raft.errors import ConsensualError, Overloaded, ProcessorFailed
-from tests.integration.processes.cluster import (
+from tests.support.etcd.grpc_connection import OPTIONS
+from tests.support.processes.cluster import (
     Cluster,
     Process,
     free_urls,
     started_cluster,
     wait_until,
 )
-from tests.system.etcd.grpc_connection import OPTIONS
 
 MIB = 1 << 20
 MEMORY, LEAST_QUOTA = 512 * MIB, 64 * MIB

@@ -14,8 +14,8 @@ from consensual import Client
 from consensual.etcd.grpc import messages
 from consensual.raft.errors import ConsensualError
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.cluster import Process, started_cluster, wait_until
-from tests.system.etcd.grpc_connection import OPTIONS
+from tests.support.etcd.grpc_connection import OPTIONS
+from tests.support.processes.cluster import Process, started_cluster, wait_until
 from tests.system.memory.experiment import MEMORY, VALUES, fill, peak_of
 
 pytestmark = [

@@ -20,10 +20,10 @@ from yarl import URL
 
 from consensual import Client, ConsensualError
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.cluster import Process, free_urls, started_cluster, wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.http.raw_connections import tcp_connection_to
 from tests.support.pages import fragment
-from tests.unit.http.raw_connections import tcp_connection_to
+from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 
 NGINX = shutil.which('nginx') or shutil.which('/usr/sbin/nginx')
 

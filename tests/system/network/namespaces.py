@@ -14,7 +14,7 @@ from typing import Self
 
 from yarl import URL
 
-from tests.integration.processes import rights
+from tests.support.processes import rights
 
 PORT = 8000
 

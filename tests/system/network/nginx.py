@@ -9,9 +9,9 @@ from pathlib import Path
 from yarl import URL
 
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.http.raw_connections import tcp_connection_to
+from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.waiting import until
-from tests.unit.http.raw_connections import tcp_connection_to
 
 NGINX = shutil.which('nginx') or shutil.which('/usr/sbin/nginx')
 

@@ -6,9 +6,9 @@ import pytest
 from aiohttp import ClientSession
 
 from consensual.cli.rest_client import DONE
+from tests.support.http.served_cluster import consensual, nodes_served
 from tests.support.waiting import until
 from tests.system.network.nginx import NGINX, proxy
-from tests.unit.cli.served_cluster import consensual, nodes_served
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -15,16 +15,16 @@ import pytest_asyncio
 from consensual.cli.rest_client import RequestError, RestClient
 from consensual.http import Client
 from consensual.raft import ConsensualError
-from tests.integration.processes.cluster import (
+from tests.support.processes.cluster import (
     Cluster,
     Process,
     free_urls,
     started_cluster,
     wait_until,
 )
-from tests.integration.processes.load import running_load
-from tests.integration.processes.program import Program, killed_at_the_end
-from tests.integration.processes.relay import Relay, running_relays
+from tests.support.processes.load import running_load
+from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.processes.relay import Relay, running_relays
 from tests.system.network import namespaces
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]

@@ -7,11 +7,11 @@ from aiohttp import ClientSession, CookieJar
 from grpc import StatusCode, aio
 
 from tests.support.cluster import Cluster
+from tests.support.etcd.grpc_connection import OPTIONS, GrpcClient
+from tests.support.etcd.served import served_store
+from tests.support.http.serving import Guarded, served
 from tests.support.pages import fragment
-from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient
 from tests.system.network.nginx import NGINX, proxy
-from tests.unit.etcd.served import served_store
-from tests.unit.http.serving import Guarded, served
 
 pytestmark = [
     pytest.mark.asyncio,

@@ -24,8 +24,8 @@ import trustme
 from consensual.http import Client
 from consensual.raft.errors import ProcessorFailed
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.cluster import Process, wait_until
-from tests.integration.processes.program import Program
+from tests.support.processes.cluster import Process, wait_until
+from tests.support.processes.program import Program
 
 NGINX = shutil.which('nginx') or shutil.which('/usr/sbin/nginx')
 

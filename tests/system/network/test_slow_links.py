@@ -8,7 +8,7 @@ from time import monotonic
 import pytest
 import pytest_asyncio
 
-from tests.integration.processes.cluster import Cluster, Process, started_cluster, wait_until
+from tests.support.processes.cluster import Cluster, Process, started_cluster, wait_until
 from tests.system.network import namespaces
 
 pytestmark = [

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from consensual._net import connections as accepted_connections
 from consensual._net.connections import AcceptedConnections, HTTPProtocol
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.program import Program, killed_at_the_end
 from tests.system.network import namespaces
 
 CLIENT = """

@@ -12,12 +12,12 @@ from aiohttp import ClientSession
 
 from consensual import Client
 from consensual.raft.errors import ClusterError, OutcomeUnknown
-from tests.integration.processes.cluster import Cluster, Process, free_urls, started_cluster
-from tests.integration.processes.program import killed_at_the_end
-from tests.integration.processes.releases import PRESENT
+from tests.support.pipeline.processes import NODE_FLAGS, Worker, compare_states, count_unfinished
+from tests.support.pipeline.stages import KEEP, Page, Pipeline
+from tests.support.processes.cluster import Cluster, Process, free_urls, started_cluster
+from tests.support.processes.program import killed_at_the_end
+from tests.support.processes.releases import PRESENT
 from tests.system.memory.experiment import MEMORY, MIB, peak_of
-from tests.system.pipeline.processes import NODE_FLAGS, Worker, compare_states, count_unfinished
-from tests.system.pipeline.stages import KEEP, Page, Pipeline
 
 JOB_SECONDS = {'fetch': 0.05, 'convert': 0.1, 'publish': 0.2}
 """Each stage is slower than the one before, so all of them get a backlog."""

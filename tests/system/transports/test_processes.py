@@ -15,8 +15,8 @@ from threading import Timer
 import pytest
 
 from consensual.testing.free_ports import free_url
-from tests.integration.releases.history import package_of
 from tests.support.brokers import Broker
+from tests.support.history import package_of
 from tests.support.pages import ROOT
 
 BROKERS = {'redis': 'redis-server', 'mqtt': 'mosquitto'}

@@ -187,7 +187,7 @@ def test_error_for_invalid_token_does_not_contain_the_token(tmp_path: Path, text
 def test_state_machine_is_loaded_by_module_and_factory_name() -> None:
     assert isinstance(load_state_machine('consensual.machines:KeyValueStore'), KeyValueStore)
     assert isinstance(load_state_machine('consensual.machines.lock:Lock'), Lock)
-    assert 'take' in load_state_machine('tests.unit.objects.stock:Stock').processors
+    assert 'take' in load_state_machine('tests.support.objects.stock:Stock').processors
     for name, message in (
         ('consensual.machines', 'MODULE:FACTORY'),
         ('no.such:thing', 'cannot import no.such'),

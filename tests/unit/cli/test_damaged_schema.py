@@ -8,7 +8,7 @@ from consensual.raft.errors import StorageCorrupted
 from consensual.storage import SQLiteStorage
 from consensual.storage.backup import read_backup
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import Output, cluster_served, consensual
+from tests.support.http.served_cluster import Output, cluster_served, consensual
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

@@ -11,7 +11,7 @@ from yarl import URL
 
 from consensual.cli import kv
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import Output, cluster_served, consensual
+from tests.support.http.served_cluster import Output, cluster_served, consensual
 
 pytestmark = pytest.mark.asyncio
 

@@ -5,8 +5,8 @@ import pytest
 from consensual.machines import KeyValueStore
 from consensual.storage import MemoryStorage
 from tests.support.cluster import Cluster
-from tests.unit.cli.served_cluster import Output, consensual
-from tests.unit.http.serving import served
+from tests.support.http.served_cluster import Output, consensual
+from tests.support.http.serving import served
 
 pytestmark = pytest.mark.asyncio
 COMMANDS = (

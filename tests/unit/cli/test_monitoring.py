@@ -3,7 +3,7 @@
 import pytest
 
 from consensual.raft import Problem
-from tests.unit.cli.served_cluster import Output, cluster_served, consensual, nodes_served
+from tests.support.http.served_cluster import Output, cluster_served, consensual, nodes_served
 
 pytestmark = pytest.mark.asyncio
 

@@ -13,7 +13,7 @@ import pytest
 from consensual.cli.config import DATABASE_NAME
 from consensual.http import Receiver
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import Output, run
+from tests.support.http.served_cluster import Output, run
 
 # `run_line` replaces PORT by a free one.
 NODE = '--node http://127.0.0.1:PORT'

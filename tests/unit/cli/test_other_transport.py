@@ -10,8 +10,8 @@ from consensual.cli.cluster_status import fetch_learners
 from consensual.cli.rest_client import RestClient
 from consensual.raft import MessageKind
 from consensual.testing.free_ports import free_url
+from tests.support.http.served_cluster import Output, cluster_served, consensual
 from tests.support.waiting import until
-from tests.unit.cli.served_cluster import Output, cluster_served, consensual
 from tests.unit.http.other_transport import application, cluster_with_a_port
 
 pytestmark = pytest.mark.asyncio

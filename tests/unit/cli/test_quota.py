@@ -22,8 +22,8 @@ from consensual.raft.driver import reports
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from consensual.raft.quota import INTERVAL, QuotaKeeper
 from tests.support.cluster import Cluster, join
-from tests.unit.http.serving import Open
-from tests.unit.objects.clusters import use_protocol
+from tests.support.http.serving import Open
+from tests.support.objects.clusters import use_protocol
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
 

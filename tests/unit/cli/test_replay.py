@@ -44,7 +44,7 @@ from consensual.raft.core.messages import (
 )
 from consensual.testing.traces.recorder import Trace
 from tests.support.core_values import address, append_entries, log_of, request_vote, route
-from tests.unit.cli.served_cluster import Output
+from tests.support.http.served_cluster import Output
 from tests.unit.testing.traces import begin_core, run_in_virtual_time
 
 TO_A, BACK = route('b', 'a'), route('a', 'b')

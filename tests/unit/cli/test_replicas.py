@@ -3,7 +3,7 @@
 import pytest
 
 from consensual.etcd.responses import members_of
-from tests.unit.cli.served_cluster import Output, consensual, nodes_served
+from tests.support.http.served_cluster import Output, consensual, nodes_served
 
 
 @pytest.mark.asyncio

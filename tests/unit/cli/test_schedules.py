@@ -10,7 +10,7 @@ import pytest
 from consensual import Cluster, query
 from consensual.collections import Cron, Queue, Schedule
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import consensual
+from tests.support.http.served_cluster import consensual
 
 pytestmark = pytest.mark.asyncio
 

@@ -13,10 +13,10 @@ from consensual import command, context
 from consensual.collections import Counter
 from consensual.storage.backup import write_backup
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import cluster_served, consensual, run
-from tests.unit.http.serving import Guarded
-from tests.unit.objects.clusters import one_node
-from tests.unit.objects.migrating import back_up
+from tests.support.http.served_cluster import cluster_served, consensual, run
+from tests.support.http.serving import Guarded
+from tests.support.objects.clusters import one_node
+from tests.support.objects.migrating import back_up
 
 pytestmark = pytest.mark.asyncio
 

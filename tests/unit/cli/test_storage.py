@@ -22,9 +22,9 @@ from consensual._host.shell import quote_path
 from consensual.cli import main
 from consensual.raft import Node, communication
 from consensual.storage import SQLiteStorage
-from tests.unit.cli import served_cluster
-from tests.unit.cli.served_cluster import Output
-from tests.unit.storage.sqlite_files import (
+from tests.support.http import served_cluster
+from tests.support.http.served_cluster import Output
+from tests.support.sqlite.sqlite_files import (
     HARD_STATE,
     RECORDS,
     append,

@@ -19,8 +19,8 @@ from yarl import URL
 
 from consensual.raft import Write
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import Output, cluster_served, consensual
-from tests.unit.storage.sqlite_files import (
+from tests.support.http.served_cluster import Output, cluster_served, consensual
+from tests.support.sqlite.sqlite_files import (
     ENTRIES,
     HARD_STATE,
     append,

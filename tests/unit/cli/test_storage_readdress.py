@@ -14,9 +14,9 @@ from consensual.raft import NodeStatus, Write
 from consensual.raft.errors import StorageCorrupted, StorageMismatch
 from consensual.storage.sqlite.writer import Database
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, url_of, urls_of
+from tests.support.http.served_cluster import Output, run
 from tests.support.marks import in_virtual_time
-from tests.unit.cli.served_cluster import Output, run
-from tests.unit.storage.sqlite_files import (
+from tests.support.sqlite.sqlite_files import (
     HARD_STATE,
     STORED,
     append,

@@ -15,9 +15,9 @@ from consensual.machines import KeyValueStore
 from consensual.raft import RELEASE, Node, communication
 from consensual.storage import MemoryStorage
 from consensual.testing.free_ports import free_url
+from tests.support.http.served_cluster import Output, consensual
+from tests.support.objects.clusters import use_protocol
 from tests.support.waiting import until
-from tests.unit.cli.served_cluster import Output, consensual
-from tests.unit.objects.clusters import use_protocol
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

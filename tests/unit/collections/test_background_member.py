@@ -7,9 +7,9 @@ import pytest
 
 from consensual.collections import Group
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import three_nodes
 from tests.support.pages import ROOT, blocks
 from tests.support.waiting import until
-from tests.unit.objects.clusters import three_nodes
 
 pytestmark = in_virtual_time
 

@@ -8,8 +8,8 @@ import pytest
 from consensual import Lease, direct
 from consensual.collections import Barrier
 from consensual.testing import Simulation, check_commands
-from tests.unit.objects.clusters import three_nodes, use_protocol
-from tests.unit.objects.shelf import in_virtual_time
+from tests.support.objects.clusters import three_nodes, use_protocol
+from tests.support.objects.shelf import in_virtual_time
 
 A, B, C, D = map(Lease, range(1, 5))
 

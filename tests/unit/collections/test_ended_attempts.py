@@ -8,7 +8,7 @@ import pytest
 
 from consensual.collections import Queue
 from consensual.testing import Simulation
-from tests.unit.objects.clusters import one_node
+from tests.support.objects.clusters import one_node
 
 
 def test_worker_names_the_job_that_it_loses_with_its_lease(caplog):

@@ -6,8 +6,8 @@ import pytest
 
 from consensual.collections import FailJob, JobStatus, Queue, Retry, RetryJob
 from consensual.collections.queue.worker.outcomes import MAX_ERROR
+from tests.support.objects.workers import now, one_node
 from tests.unit.collections.sites import worker_of
-from tests.unit.collections.workers import now, one_node
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]
 

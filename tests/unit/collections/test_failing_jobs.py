@@ -7,8 +7,8 @@ import pytest
 from consensual import Lease, command, direct
 from consensual.collections import FailJob, JobStatus, Queue, Retry, current_delivery
 from consensual.collections.queue.steps.lifecycle import OMITTED_ERROR
+from tests.support.objects.clusters import use_protocol
 from tests.unit.collections.sites import QUOTA, Site, serving, worker_of
-from tests.unit.objects.clusters import use_protocol
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]
 

@@ -7,8 +7,8 @@ import pytest
 from consensual import LeaseLost
 from consensual.collections import FailJob, Queue, Retry, current_delivery
 from consensual.testing import Simulation
-from tests.unit.collections.workers import Audited, one_node, pause_majority, working
-from tests.unit.objects.shelf import in_virtual_time
+from tests.support.objects.shelf import in_virtual_time
+from tests.support.objects.workers import Audited, one_node, pause_majority, working
 
 
 @pytest.mark.parametrize('cls', [Queue[int], Audited])

@@ -10,9 +10,9 @@ import pytest
 from consensual import BlockingCluster, Overloaded, with_timeout
 from consensual.collections import JobStatus, Retry, current_delivery
 from consensual.raft import Gauge
+from tests.support.objects.clusters import one_node
 from tests.support.waiting import until
 from tests.unit.collections.sites import QUOTA, SHARE, Site, serving, worker_of
-from tests.unit.objects.clusters import one_node
 
 LARGE = 'x' * SHARE
 

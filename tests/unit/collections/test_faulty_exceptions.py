@@ -7,7 +7,7 @@ import pytest
 
 from consensual.collections import FailJob, JobStatus, PostponeJob, Queue, Retry, RetryJob
 from tests.support.marks import in_virtual_time
-from tests.unit.collections.workers import Audited, one_node, working
+from tests.support.objects.workers import Audited, one_node, working
 
 pytestmark = in_virtual_time
 

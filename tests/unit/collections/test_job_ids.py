@@ -5,7 +5,7 @@ import pytest
 from consensual import Cluster
 from consensual.collections import Queue
 from consensual.storage.backup import write_backup
-from tests.unit.objects.clusters import PEERS, one_node, use_protocol
+from tests.support.objects.clusters import PEERS, one_node, use_protocol
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,9 +7,9 @@ import pytest
 from consensual.collections import JobStatus, Queue
 from consensual.raft import Gauge
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import use_protocol
+from tests.support.objects.migrating import back_up, migrate, start
 from tests.support.waiting import until
-from tests.unit.objects.clusters import use_protocol
-from tests.unit.objects.migrating import back_up, migrate, start
 
 pytestmark = in_virtual_time
 

@@ -7,8 +7,8 @@ import pytest
 from consensual import QuotaExceeded
 from consensual.collections import Queue, QueueSizes, Retry
 from tests.support.marks import in_virtual_time
+from tests.support.objects.migrating import back_up, migrate, restored, start
 from tests.support.waiting import until
-from tests.unit.objects.migrating import back_up, migrate, restored, start
 
 pytestmark = in_virtual_time
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from consensual.collections import Barrier, Cron, Dict, Group, List, Queue, Schedule, Semaphore, Set
-from tests.unit.collections.workers import one_node
+from tests.support.objects.workers import one_node
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]
 

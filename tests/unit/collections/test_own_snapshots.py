@@ -7,7 +7,7 @@ import msgspec
 from consensual import command
 from consensual.collections import JobStatus, Queue
 from consensual.testing import Simulation
-from tests.unit.collections.job_steps import keep_result
+from tests.support.objects.job_steps import keep_result
 
 FIELDS = (
     *('max_size', 'max_attempts', 'retry_delay', 'jobs', 'ready', 'delayed', 'taken', 'failed'),

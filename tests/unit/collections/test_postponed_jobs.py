@@ -19,8 +19,8 @@ from consensual.collections import (
     current_delivery,
 )
 from tests.support.marks import in_virtual_time
-from tests.unit.collections.workers import Audited, now, one_node, working
-from tests.unit.objects.clusters import use_protocol
+from tests.support.objects.clusters import use_protocol
+from tests.support.objects.workers import Audited, now, one_node, working
 
 pytestmark = in_virtual_time
 

@@ -18,8 +18,8 @@ from consensual import (
 from consensual.collections import Queue
 from consensual.raft.errors import NotInUse
 from consensual.testing import Simulation
+from tests.support.objects.clusters import use_protocol
 from tests.unit.collections.sites import QUOTA, SHARE, URL, Site, serving
-from tests.unit.objects.clusters import use_protocol
 
 T = TypeVar('T')
 

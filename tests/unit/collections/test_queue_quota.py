@@ -11,8 +11,8 @@ from consensual.collections import Queue
 from consensual.http.rest.prometheus import PrometheusCollector
 from consensual.raft import Gauge
 from consensual.testing.free_ports import free_url
+from tests.support.objects.clusters import one_node
 from tests.support.waiting import until
-from tests.unit.objects.clusters import one_node
 
 pytestmark = pytest.mark.asyncio
 

@@ -13,8 +13,8 @@ from consensual.collections import Barrier, Counter, Dict, Group, List, Queue, S
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.errors import ProgramOutdated
 from consensual.raft.schema.compatibility import limit_to_protocol
-from tests.unit.objects.clusters import one_node
-from tests.unit.objects.shelf import in_virtual_time
+from tests.support.objects.clusters import one_node
+from tests.support.objects.shelf import in_virtual_time
 
 
 @dataclass

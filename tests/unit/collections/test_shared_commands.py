@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from consensual.collections import FailJob, JobStatus, Queue
-from tests.unit.collections.workers import one_node, working
-from tests.unit.objects.clusters import use_protocol
-from tests.unit.objects.shelf import in_virtual_time
+from tests.support.objects.clusters import use_protocol
+from tests.support.objects.shelf import in_virtual_time
+from tests.support.objects.workers import one_node, working
 
 
 async def finish_together(results):

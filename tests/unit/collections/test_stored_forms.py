@@ -12,9 +12,9 @@ import pytest
 
 from consensual import ProcessorFailed, command, context, direct
 from consensual.collections import Queue
-from tests.unit.collections.job_steps import fail_next, keep_result
+from tests.support.objects.job_steps import fail_next, keep_result
+from tests.support.objects.workers import one_node
 from tests.unit.collections.sites import QUOTA, Site, serving
-from tests.unit.collections.workers import one_node
 
 
 @dataclass

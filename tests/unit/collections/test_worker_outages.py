@@ -9,7 +9,7 @@ import pytest
 from consensual import LeaseLost
 from consensual.collections import FailJob, JobStatus, Queue, QueueSizes, Retry
 from consensual.testing import Simulation
-from tests.unit.collections.workers import Audited, one_node, pause_majority, working
+from tests.support.objects.workers import Audited, one_node, pause_majority, working
 
 
 @pytest.mark.more

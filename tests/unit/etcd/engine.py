@@ -3,7 +3,7 @@
 from typing import Any
 
 from consensual.etcd.grpc.http2 import Http2, RequestHeaders
-from tests.unit.etcd.frames import PREFACE, Frame, split
+from tests.support.etcd.frames import PREFACE, Frame, split
 
 NO_ERROR, PROTOCOL_ERROR, FLOW_CONTROL_ERROR, STREAM_CLOSED, FRAME_SIZE_ERROR = 0, 1, 3, 5, 6
 CANCEL, COMPRESSION_ERROR, ENHANCE_YOUR_CALM = 8, 9, 11

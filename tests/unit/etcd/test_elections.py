@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from consensual.etcd.responses import base64
-from tests.system.etcd.grpc_connection import GrpcClient, outcome_of
-from tests.unit.etcd.json_api import requests as by_json
-from tests.unit.etcd.json_api.requests import A, B, Stores
-from tests.unit.etcd.served import served, served_store
+from tests.support.etcd import requests as by_json
+from tests.support.etcd.grpc_connection import GrpcClient, outcome_of
+from tests.support.etcd.requests import A, B, Stores
+from tests.support.etcd.served import served, served_store
 
 pytestmark = pytest.mark.asyncio
 

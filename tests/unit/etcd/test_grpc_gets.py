@@ -14,11 +14,11 @@ from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind, Node
 from consensual.raft.errors import InvalidParameters
 from tests.support.cluster import Cluster, delay, delay_reply
+from tests.support.etcd import frames as f
+from tests.support.etcd.frames import PUT, RANGE, Wire
+from tests.support.http.serving import Open
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
-from tests.unit.etcd import frames as f
-from tests.unit.etcd.frames import PUT, RANGE, Wire
-from tests.unit.http.serving import Open
 
 pytestmark = in_virtual_time
 

@@ -13,13 +13,13 @@ from consensual._net.access import Access
 from consensual._net.route_limits import RouteLimits
 from consensual.etcd.grpc.connection import Call
 from consensual.machines.parameters import REQUEST_LIMIT
+from tests.support.etcd.frames import GOAWAY, frame
+from tests.support.etcd.grpc_connection import NAMES, GrpcClient, outcome_of
+from tests.support.etcd.requests import A, B, Stores
+from tests.support.etcd.served import served, served_store
+from tests.support.http.serving import Guarded
 from tests.support.waiting import until
-from tests.system.etcd.grpc_connection import NAMES, GrpcClient, outcome_of
-from tests.unit.etcd.frames import GOAWAY, frame
-from tests.unit.etcd.json_api.requests import A, B, Stores
 from tests.unit.etcd.raw_port import PREFACE, until_closed
-from tests.unit.etcd.served import served, served_store
-from tests.unit.http.serving import Guarded
 
 pytestmark = pytest.mark.asyncio
 

@@ -16,10 +16,10 @@ from h2.connection import H2Connection
 from h2.exceptions import ProtocolError
 from hpack import Decoder, Encoder
 
+from tests.support.etcd import frames as f
+from tests.support.etcd.frames import Frame, frame, split
 from tests.support.marks import seeds
-from tests.unit.etcd import frames as f
 from tests.unit.etcd.engine import CANCEL, MAX_WINDOW, Engine
-from tests.unit.etcd.frames import Frame, frame, split
 
 PADDED, HAS_PRIORITY = 8, 32
 

@@ -10,7 +10,7 @@ from consensual.etcd import api
 from consensual.etcd.grpc import messages
 from consensual.etcd.large_responses import LargeResponse, encode_json, join_small
 from consensual.machines.kv.results import LargeResult
-from tests.unit.etcd.served import served_store
+from tests.support.etcd.served import served_store
 
 ALL = {'key': 'AA==', 'range_end': 'AA=='}
 STEPS = [

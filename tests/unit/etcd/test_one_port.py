@@ -19,8 +19,8 @@ from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
 from consensual.tls import TLS
-from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient
-from tests.unit.etcd.json_api.requests import A, B
+from tests.support.etcd.grpc_connection import OPTIONS, GrpcClient
+from tests.support.etcd.requests import A, B
 from tests.unit.etcd.raw_port import PREFACE, until_closed
 
 pytestmark = pytest.mark.asyncio

@@ -11,8 +11,8 @@ from consensual.etcd import EtcdApi
 from consensual.etcd.responses import base64
 from consensual.raft import Node
 from consensual.raft.errors import ClusterError, NotMember
-from tests.unit.etcd.json_api.requests import A, B, Stores
-from tests.unit.http.serving import Open
+from tests.support.etcd.requests import A, B, Stores
+from tests.support.http.serving import Open
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]
 

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from consensual.raft import Node
-from tests.unit.etcd.json_api.requests import A, B
-from tests.unit.etcd.served import served_store
+from tests.support.etcd.requests import A, B
+from tests.support.etcd.served import served_store
 
 pytestmark = pytest.mark.asyncio
 

@@ -7,7 +7,7 @@ import pytest
 
 from consensual.collections import Queue, Semaphore
 from consensual.testing import Simulation
-from tests.unit.objects.shelf import Shelf
+from tests.support.objects.shelf import Shelf
 
 
 @dataclass

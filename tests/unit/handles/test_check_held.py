@@ -21,9 +21,9 @@ from consensual._handles import jobs
 from consensual._handles.locks.legacy import PolledLock
 from consensual.collections import Group, Queue, Semaphore
 from consensual.testing import Simulation
+from tests.support.objects.clusters import LIMIT, start_thread, use_protocol
+from tests.support.objects.workers import one_node
 from tests.support.waiting import until
-from tests.unit.collections.workers import one_node
-from tests.unit.objects.clusters import LIMIT, start_thread, use_protocol
 
 TTL = 1000
 

@@ -15,8 +15,8 @@ from consensual.http.client.server import ClientServer
 from consensual.raft import CommandHandler
 from consensual.testing import Simulation
 from tests.support.cluster import Cluster
+from tests.support.objects.shelf import in_virtual_time
 from tests.unit.http.fake_transports import FakeTransport
-from tests.unit.objects.shelf import in_virtual_time
 
 
 class Bench:

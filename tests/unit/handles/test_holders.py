@@ -11,8 +11,8 @@ import pytest
 from consensual import InvalidParameters, LeaseLost, LockLost
 from consensual.collections import Group, Queue, Semaphore
 from consensual.testing import Simulation
-from tests.unit.objects.clusters import one_node, use_protocol
-from tests.unit.objects.shelf import in_virtual_time
+from tests.support.objects.clusters import one_node, use_protocol
+from tests.support.objects.shelf import in_virtual_time
 
 
 @dataclass

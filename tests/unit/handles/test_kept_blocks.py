@@ -8,7 +8,7 @@ import pytest
 
 from consensual import check_held
 from consensual.collections import Semaphore
-from tests.unit.objects.clusters import one_node
+from tests.support.objects.clusters import one_node
 
 pytestmark = [
     pytest.mark.asyncio,

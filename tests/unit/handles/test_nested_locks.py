@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node
+from tests.support.objects.clusters import one_node
 
 pytestmark = in_virtual_time
 

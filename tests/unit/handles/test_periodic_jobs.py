@@ -11,7 +11,7 @@ from consensual._handles import jobs
 from consensual.collections import Counter
 from consensual.machines import KeyValueStore, Lock
 from consensual.testing import Simulation
-from tests.unit.objects.clusters import LIMIT, blocking_node
+from tests.support.objects.clusters import LIMIT, blocking_node
 
 
 @pytest.fixture

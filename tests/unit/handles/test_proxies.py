@@ -8,7 +8,7 @@ import pytest_asyncio
 
 from consensual import at_caller
 from consensual.collections import Counter, Dict
-from tests.unit.collections.workers import one_node
+from tests.support.objects.workers import one_node
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]
 

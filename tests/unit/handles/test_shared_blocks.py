@@ -6,7 +6,7 @@ import pytest
 
 from consensual import BlockingCluster
 from consensual.collections import Semaphore
-from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread
+from tests.support.objects.clusters import LIMIT, blocking_node, start_thread
 
 
 def test_second_thread_is_kept_out_and_leaves_the_first_one_its_lock() -> None:

@@ -10,9 +10,9 @@ from consensual import LeaseLost, NodeStopped
 from consensual.raft.built_in import OPEN_LEASE
 from consensual.raft.calls.lease_holder import LeaseHolder
 from consensual.testing import Simulation
+from tests.support.objects.clusters import one_node
+from tests.support.objects.shelf import Shelf, in_virtual_time, start
 from tests.unit.handles.depot import Depot, simulation  # noqa: F401 - a fixture
-from tests.unit.objects.clusters import one_node
-from tests.unit.objects.shelf import Shelf, in_virtual_time, start
 
 # ruff: noqa: F811 - the fixture
 

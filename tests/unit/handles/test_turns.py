@@ -10,9 +10,9 @@ import pytest
 from consensual import ProcessorFailed, command, direct, with_timeout
 from consensual.collections import Queue
 from consensual.testing import Simulation
+from tests.support.objects.shelf import start
 from tests.unit.handles.depot import Depot
 from tests.unit.handles.depot import simulation as simulation  # noqa: PLC0414 - a fixture
-from tests.unit.objects.shelf import start
 
 
 def line_up(simulation: Simulation, count: int, *, has_session: bool = True) -> list[Any]:

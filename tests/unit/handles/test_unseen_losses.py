@@ -8,8 +8,8 @@ import pytest
 from consensual import LeaseLost, LockLost
 from consensual.collections import Semaphore
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import one_node, three_nodes
 from tests.support.waiting import until
-from tests.unit.objects.clusters import one_node, three_nodes
 
 pytestmark = in_virtual_time
 

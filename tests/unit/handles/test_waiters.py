@@ -9,8 +9,8 @@ import pytest
 from consensual import BulkCall, ClusterError, OutcomeUnknown, with_timeout
 from consensual.raft.handlers import Outcome
 from consensual.testing import Simulation
+from tests.support.objects.shelf import in_virtual_time
 from tests.unit.handles.bank import Bank
-from tests.unit.objects.shelf import in_virtual_time
 
 
 @pytest.fixture

@@ -40,7 +40,7 @@ def test_only_code_on_the_same_running_loop_is_at_home() -> None:
 FORKING_PROGRAM = """
 import asyncio, os
 from consensual import Cluster
-from tests.unit.objects.stock import Stock
+from tests.support.objects.stock import Stock
 
 async def main():
     async with Cluster('memory://a', peers=['memory://a'], state=Stock(), data=None) as cluster:

@@ -30,8 +30,7 @@ from consensual.http.peer.handshake import HandshakeServer
 from consensual.http.peer.server import PeerServer
 from consensual.raft import MessageKind, Node, communication
 from consensual.raft.errors import ConsensualError
-from tests.unit.http.fake_transports import FakeTransport
-from tests.unit.http.raw_connections import (
+from tests.support.http.raw_connections import (
     CLOSE,
     FAILURE,
     HEAD,
@@ -40,7 +39,8 @@ from tests.unit.http.raw_connections import (
     UPGRADE,
     frames_of,
 )
-from tests.unit.http.serving import Open
+from tests.support.http.serving import Open
+from tests.unit.http.fake_transports import FakeTransport
 
 # The id of the cluster, then the id and the incarnation of the sender, then those of the receiver.
 ROUTE = ['cluster', 'a:1', 'incarnation', 'b:1', 'incarnation']

@@ -2,7 +2,7 @@
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.unit.http.serving import Client
+from tests.support.http.serving import Client
 
 Samples = dict[tuple[str, str], float]
 

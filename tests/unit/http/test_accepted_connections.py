@@ -15,11 +15,11 @@ from consensual._net import connections as accepted_connections
 from consensual._net.connections import LOSS_TIMEOUT
 from consensual.etcd import EtcdApi
 from consensual.http.rest.routes import Rest
+from tests.support.etcd.requests import Stores
+from tests.support.http.raw_connections import tcp_connection_to
+from tests.support.http.serving import Open
 from tests.support.waiting import until
-from tests.unit.etcd.json_api.requests import Stores
 from tests.unit.http.peers import listening
-from tests.unit.http.raw_connections import tcp_connection_to
-from tests.unit.http.serving import Open
 
 pytestmark = pytest.mark.asyncio
 

@@ -18,13 +18,13 @@ from consensual.raft import Stored
 from consensual.raft.driver.operations import Operations
 from consensual.storage.backup import read_backup
 from tests.support.cluster import Cluster
+from tests.support.etcd.requests import Stores
+from tests.support.http.restoring import restored
+from tests.support.http.served_cluster import cluster_served, consensual
+from tests.support.http.serving import Guarded, Open, ask, served
 from tests.support.ledger import LedgerWithoutSnapshots
+from tests.support.sqlite.sqlite_files import STORED, files_beside
 from tests.support.waiting import until
-from tests.unit.cli.served_cluster import cluster_served, consensual
-from tests.unit.etcd.json_api.requests import Stores
-from tests.unit.http.restoring import restored
-from tests.unit.http.serving import Guarded, Open, ask, served
-from tests.unit.storage.sqlite_files import STORED, files_beside
 
 pytestmark = pytest.mark.asyncio
 Output = pytest.CaptureFixture[str]

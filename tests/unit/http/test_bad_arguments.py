@@ -29,7 +29,7 @@ from consensual.raft.errors import (
 from consensual.testing.free_ports import free_url
 from tests.support import cluster as nodes
 from tests.support.marks import seeds
-from tests.unit.objects.clusters import one_node
+from tests.support.objects.clusters import one_node
 
 pytestmark = pytest.mark.asyncio
 

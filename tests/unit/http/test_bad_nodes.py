@@ -11,9 +11,9 @@ from yarl import URL
 from consensual.http import Client
 from consensual.http.client.protocol import RESPONSE_LIMIT, Answers, Result, encode
 from consensual.testing.free_ports import free_url
+from tests.support.http.client_clusters import ServedCluster
+from tests.support.http.raw_connections import HEAD, PART, RawConnection, fake_server, frames_of
 from tests.support.waiting import until
-from tests.unit.http.client_clusters import ServedCluster
-from tests.unit.http.raw_connections import HEAD, PART, RawConnection, fake_server, frames_of
 
 pytestmark = pytest.mark.asyncio
 

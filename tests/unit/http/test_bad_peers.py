@@ -16,8 +16,8 @@ from consensual.raft import Node, ReceiverUnavailable
 from consensual.testing.conformance.transport.harness import FakeNode, echo
 from consensual.testing.free_ports import free_url
 from tests.support.host_names import resolve_names
+from tests.support.http.raw_connections import REPLY, RawConnection, fake_server
 from tests.unit.http.peers import listening, sending_to
-from tests.unit.http.raw_connections import REPLY, RawConnection, fake_server
 
 pytestmark = pytest.mark.asyncio
 MIB = 1 << 20

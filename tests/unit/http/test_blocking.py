@@ -18,7 +18,7 @@ from consensual._host import portal
 from consensual.http.client import ClientClosed
 from consensual.http.client.blocking import BlockingClient
 from consensual.raft.errors import NoLeader, ProcessorFailed
-from tests.unit.http.client_clusters import ServedCluster
+from tests.support.http.client_clusters import ServedCluster
 
 
 @contextmanager

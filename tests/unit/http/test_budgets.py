@@ -22,11 +22,11 @@ from consensual.http.client.server import ClientServer
 from consensual.http.rest.routes import Rest
 from consensual.raft import Gauge, Problem
 from consensual.raft.errors import Overloaded, ProcessorFailed, UnknownAction
+from tests.support.etcd.requests import Stores
+from tests.support.http import serving
+from tests.support.http.raw_connections import tcp_connection_to
+from tests.support.http.serving import Open
 from tests.support.waiting import until
-from tests.unit.etcd.json_api.requests import Stores
-from tests.unit.http import serving
-from tests.unit.http.raw_connections import tcp_connection_to
-from tests.unit.http.serving import Open
 
 pytestmark = pytest.mark.asyncio
 

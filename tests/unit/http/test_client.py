@@ -32,10 +32,10 @@ from consensual.raft.errors import (
 )
 from tests.support.cluster import hang, swallow_reply
 from tests.support.heap import only_new_objects
+from tests.support.http.client_clusters import HEARTBEAT, Load, ServedCluster, error_of_calls
+from tests.support.http.serving import Guarded
 from tests.support.marks import seeds
 from tests.support.waiting import until
-from tests.unit.http.client_clusters import HEARTBEAT, Load, ServedCluster, error_of_calls
-from tests.unit.http.serving import Guarded
 
 pytestmark = pytest.mark.asyncio
 

@@ -22,9 +22,9 @@ from consensual.raft.calls import bulk
 from consensual.raft.driver.requests import rounds
 from tests.support.bulk import Report
 from tests.support.cluster import swallow_reply
+from tests.support.http.client_clusters import ServedCluster
 from tests.support.marks import seeds
 from tests.support.waiting import until
-from tests.unit.http.client_clusters import ServedCluster
 
 pytestmark = pytest.mark.asyncio
 

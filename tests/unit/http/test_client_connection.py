@@ -13,8 +13,8 @@ from consensual.http.client.protocol import (
     decode_requests,
     encode,
 )
-from tests.unit.http.client_clusters import ServedCluster
-from tests.unit.http.raw_connections import RawConnection, fake_server
+from tests.support.http.client_clusters import ServedCluster
+from tests.support.http.raw_connections import RawConnection, fake_server
 from tests.unit.http.wires import query
 
 pytestmark = pytest.mark.asyncio

@@ -101,7 +101,7 @@ async def test_etcd_lists_a_client_url_only_for_the_node_that_is_asked() -> None
 async def test_grpc_asks_no_member_for_its_port() -> None:
     from grpc import aio  # noqa: PLC0415 - not in the first tier
 
-    from tests.system.etcd.grpc_connection import OPTIONS, GrpcClient  # noqa: PLC0415
+    from tests.support.etcd.grpc_connection import OPTIONS, GrpcClient  # noqa: PLC0415
 
     requests: list[str] = []
     further = free_url()

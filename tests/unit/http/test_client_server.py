@@ -28,10 +28,10 @@ from consensual.http.client.protocol import (
 )
 from consensual.http.client.server import MAX_LOOP_TIME
 from tests.support.cluster import hang
+from tests.support.http.client_clusters import ServedCluster
+from tests.support.http.raw_connections import tcp_connection_to
+from tests.support.http.serving import Guarded
 from tests.support.waiting import until
-from tests.unit.http.client_clusters import ServedCluster
-from tests.unit.http.raw_connections import tcp_connection_to
-from tests.unit.http.serving import Guarded
 from tests.unit.http.wires import execute, open_session, query, wire_to
 
 pytestmark = pytest.mark.asyncio

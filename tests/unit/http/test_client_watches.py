@@ -8,7 +8,7 @@ from yarl import URL
 from consensual.http.client import Client, ClientClosed
 from consensual.http.client.blocking import BlockingClient
 from consensual.machines.kv.history import HISTORY_LENGTH, TRIMMED
-from tests.unit.cli.served_cluster import cluster_served
+from tests.support.http.served_cluster import cluster_served
 
 pytestmark = pytest.mark.asyncio
 

@@ -17,14 +17,14 @@ from consensual.raft import ReceiverUnavailable
 from consensual.testing.conformance.transport.harness import FakeNode
 from consensual.testing.free_ports import free_url
 from tests.support.heap import only_new_objects
-from tests.unit.http.fake_transports import FakeTransport
-from tests.unit.http.peers import KIND, listening, sending_to
-from tests.unit.http.raw_connections import (
+from tests.support.http.raw_connections import (
     RawConnection,
     connection_to,
     fake_server,
     tcp_connection_to,
 )
+from tests.unit.http.fake_transports import FakeTransport
+from tests.unit.http.peers import KIND, listening, sending_to
 
 pytestmark = pytest.mark.asyncio
 LARGE_MESSAGE = {'text': 'x' * 1_000_000}

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 from consensual._net.budgets import Budget
 from consensual._net.framing import CLOSE_TIMEOUT, FRAME_SIZE, Connection, InvalidFrame
+from tests.support.http.raw_connections import CLOSE, HEAD, PART, PING, PONG, Message, frames_of
 from tests.unit.http.fake_transports import FakeTransport
-from tests.unit.http.raw_connections import CLOSE, HEAD, PART, PING, PONG, Message, frames_of
 
 pytestmark = [
     pytest.mark.asyncio(loop_factories=['asyncio']),  # uvloop has no virtual time

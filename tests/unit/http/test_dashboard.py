@@ -13,8 +13,8 @@ from consensual.http.dashboard.routes import load_page
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from tests.support.cluster import Cluster
+from tests.support.http.serving import Client, Guarded, ask, served
 from tests.unit.http.listeners import listening
-from tests.unit.http.serving import Client, Guarded, ask, served
 
 pytestmark = pytest.mark.asyncio
 DATA = '/page/state', '/page/keys'

@@ -19,10 +19,10 @@ from consensual.raft import Node, ReceiverUnavailable, communication
 from consensual.testing.conformance.storage.killed_writes import run_in_fork
 from consensual.testing.free_ports import free_url
 from tests.support.host_names import resolve_names
+from tests.support.http.client_clusters import ServedCluster, error_of_calls
+from tests.support.http.serving import Open
 from tests.support.waiting import until
-from tests.unit.http.client_clusters import ServedCluster, error_of_calls
 from tests.unit.http.peers import listening, reply_of, sending_to
-from tests.unit.http.serving import Open
 
 
 class SlowNameServer:

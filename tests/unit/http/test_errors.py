@@ -17,8 +17,8 @@ from consensual._net import messages
 from consensual._net.messages import json_errors
 from consensual.machines import KeyValueStore
 from tests.support.cluster import Cluster, hang, swallow_reply
+from tests.support.http.serving import ask, served
 from tests.unit.http.fuzz import raft_state_of
-from tests.unit.http.serving import ask, served
 
 pytestmark = pytest.mark.asyncio
 

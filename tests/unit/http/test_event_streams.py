@@ -13,8 +13,8 @@ from consensual.http.rest import streams as event_streams
 from consensual.http.rest.routes import Rest
 from consensual.http.rest.streams import EventStreams
 from tests.support.cluster import Cluster
+from tests.support.http.serving import Open, ask, served
 from tests.support.tasks import running_tasks
-from tests.unit.http.serving import Open, ask, served
 
 pytestmark = pytest.mark.asyncio
 

@@ -23,8 +23,8 @@ from consensual.http import Receiver, Sender, receiver
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
+from tests.support.http.raw_connections import PATIENCE, RawConnection
 from tests.support.tasks import running_tasks
-from tests.unit.http.raw_connections import PATIENCE, RawConnection
 
 pytestmark = pytest.mark.asyncio
 

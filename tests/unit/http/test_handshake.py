@@ -30,8 +30,8 @@ from consensual.http.peer.handshake import (
 from consensual.raft import ReceiverUnavailable
 from consensual.testing.conformance.transport.harness import FakeNode, echo
 from consensual.testing.free_ports import free_url
+from tests.support.http.raw_connections import RawConnection, fake_server, tcp_connection_to
 from tests.unit.http.peers import listening, reply_of, sending_to
-from tests.unit.http.raw_connections import RawConnection, fake_server, tcp_connection_to
 
 pytestmark = pytest.mark.asyncio
 TOKEN = 'correct horse'  # noqa: S105 - used only in tests

@@ -11,8 +11,8 @@ from consensual.http import Sender
 from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft.core.message_codec import encode
 from consensual.raft.core.messages import AppendEntries
+from tests.support.http.raw_connections import PING, PONG, REPLY, RawConnection, fake_server
 from tests.unit.http.peers import Send, sending_to
-from tests.unit.http.raw_connections import PING, PONG, REPLY, RawConnection, fake_server
 
 pytestmark = pytest.mark.asyncio
 

@@ -12,8 +12,8 @@ from consensual.http import Client
 from consensual.http.client import leader_tracker
 from consensual.http.client.protocol import CLIENT_PATH
 from consensual.raft.errors import NoLeader
+from tests.support.http.client_clusters import ServedCluster
 from tests.support.waiting import until
-from tests.unit.http.client_clusters import ServedCluster
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

@@ -8,9 +8,9 @@ from consensual._net.histogram import BOUNDS, Histogram
 from consensual.machines import KeyValueStore
 from consensual.storage import SQLiteStorage
 from tests.support.cluster import Cluster
+from tests.support.http.serving import ask, served
 from tests.support.waiting import until
 from tests.unit.http.samples import samples_of
-from tests.unit.http.serving import ask, served
 
 pytestmark = pytest.mark.asyncio
 

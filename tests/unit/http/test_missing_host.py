@@ -7,7 +7,7 @@ import pytest
 from consensual import Node, http
 from consensual.machines import KeyValueStore
 from consensual.testing.free_ports import free_url
-from tests.unit.http.raw_connections import tcp_connection_to
+from tests.support.http.raw_connections import tcp_connection_to
 
 
 @pytest.mark.asyncio

@@ -12,8 +12,8 @@ from consensual.cli.rest_client import DONE
 from consensual.http import Access, Receiver
 from consensual.raft import Node, communication
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import Output, cluster_served, consensual
-from tests.unit.http.serving import Guarded, answer_of, ask, served
+from tests.support.http.served_cluster import Output, cluster_served, consensual
+from tests.support.http.serving import Guarded, answer_of, ask, served
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,8 +8,8 @@ import pytest
 
 from consensual import Cluster
 from consensual.http.rest.prometheus import PrometheusCollector
-from tests.unit.http.serving import ask, served
-from tests.unit.objects.clusters import PEERS
+from tests.support.http.serving import ask, served
+from tests.support.objects.clusters import PEERS
 from tests.unit.objects.door import Door
 
 

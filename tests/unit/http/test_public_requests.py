@@ -18,7 +18,7 @@ from consensual.http import Receiver
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.testing.free_ports import free_url
-from tests.unit.http.raw_connections import RawConnection, tcp_connection_to
+from tests.support.http.raw_connections import RawConnection, tcp_connection_to
 
 pytestmark = pytest.mark.asyncio
 

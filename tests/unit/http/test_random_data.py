@@ -4,8 +4,8 @@ import tracemalloc
 
 import pytest
 
+from tests.support.http.raw_connections import CLOSE, REPLY
 from tests.unit.http.fuzz import MEMORY_LIMIT, fuzz
-from tests.unit.http.raw_connections import CLOSE, REPLY
 
 
 @pytest.mark.asyncio

@@ -17,7 +17,7 @@ from consensual.http.client.protocol import OpenSession, Result, Status
 from consensual.http.draining import RequestsInFlight
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
-from tests.unit.http.serving import answer_of
+from tests.support.http.serving import answer_of
 from tests.unit.http.wires import execute, open_session, query, wire_to
 
 pytestmark = pytest.mark.asyncio

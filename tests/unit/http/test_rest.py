@@ -16,11 +16,11 @@ from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind
 from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, Cluster, Undescribed, join, lose_reply
+from tests.support.http.serving import Open, answer_of, ask, served
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.storages import Gate
 from tests.support.tasks import running_tasks
 from tests.support.waiting import until
-from tests.unit.http.serving import Open, answer_of, ask, served
 from tests.unit.raft.node.restarted import make_restarted_node
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 

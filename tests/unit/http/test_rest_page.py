@@ -10,7 +10,7 @@ from consensual._net.messages import STATUSES, status_of
 from consensual.http.rest.routes import Rest
 from consensual.raft import errors
 from tests.support.cluster import Cluster
-from tests.unit.http.serving import Open, served
+from tests.support.http.serving import Open, served
 
 REFERENCE = Path(__file__).parents[3] / 'docs' / 'reference'
 PAGE = (REFERENCE / 'rest.md').read_text(encoding='utf-8')

@@ -3,10 +3,10 @@
 from consensual import Cluster
 from consensual.http.rest.prometheus import PrometheusCollector
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import PEERS, one_node
+from tests.support.objects.stock import Stock
 from tests.support.waiting import until
 from tests.unit.http.dashboard_page import Page
-from tests.unit.objects.clusters import PEERS, one_node
-from tests.unit.objects.stock import Stock
 
 pytestmark = in_virtual_time
 

@@ -16,9 +16,9 @@ from consensual.http.client.protocol import OpenSession, Result, Watch, decode_a
 from consensual.http.client.server import COMMAND_BACKLOG_LIMIT, UNSENT_LIMIT, ClientServer
 from consensual.machines import KeyValueStore
 from tests.support.cluster import Cluster
+from tests.support.http.serving import Open
 from tests.support.waiting import until
 from tests.unit.http.fake_transports import FakeTransport
-from tests.unit.http.serving import Open
 from tests.unit.http.wires import execute, query
 
 pytestmark = [

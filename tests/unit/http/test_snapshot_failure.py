@@ -8,11 +8,11 @@ from consensual.cli.status import table
 from consensual.http.dashboard.view import find_problems, make_members
 from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
 from tests.support.cluster import Cluster
+from tests.support.http.serving import ask, served
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
 from tests.support.waiting import until
 from tests.unit.http.samples import samples_of
-from tests.unit.http.serving import ask, served
 from tests.unit.raft.node.guests import Guests, reports
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 

@@ -20,9 +20,7 @@ from consensual.raft.errors import InvalidParameters
 from consensual.testing.conformance.transport.harness import FakeNode, echo
 from consensual.testing.free_ports import free_url
 from tests.support.host_names import resolve_names
-from tests.support.waiting import until
-from tests.unit.http.peers import KIND, listening, reply_of, sending_to
-from tests.unit.http.raw_connections import (
+from tests.support.http.raw_connections import (
     FAILURE,
     HEAD,
     NODE_HEADERS,
@@ -34,6 +32,8 @@ from tests.unit.http.raw_connections import (
     fake_server,
     frames_of,
 )
+from tests.support.waiting import until
+from tests.unit.http.peers import KIND, listening, reply_of, sending_to
 
 pytestmark = pytest.mark.asyncio
 TOKEN = 'sesame'  # noqa: S105 - used only in tests

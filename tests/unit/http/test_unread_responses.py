@@ -23,9 +23,9 @@ from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import Overloaded
 from tests.support.cluster import Cluster
+from tests.support.http.raw_connections import tcp_connection_to
+from tests.support.http.serving import Open
 from tests.support.waiting import until
-from tests.unit.http.raw_connections import tcp_connection_to
-from tests.unit.http.serving import Open
 from tests.unit.http.wires import query, wire_to
 
 MB = 1 << 20

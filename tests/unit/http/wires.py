@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from consensual.http.client.protocol import Execute, OpenSession, Query, decode_answers, encode
-from tests.unit.http.raw_connections import RawConnection, connection_to
+from tests.support.http.raw_connections import RawConnection, connection_to
 
 
 class Wire:

@@ -12,7 +12,7 @@ from consensual.machines.kv.machine import HASH_STEP
 from consensual.machines.kv.quota import SET_QUOTA
 from consensual.machines.kv.transactions import COMPACTED, FUTURE
 from consensual.raft.errors import InvalidParameters
-from tests.unit.machines.driven import DrivenMachine, present_store
+from tests.support.driven import DrivenMachine, present_store
 
 Call = Callable[[DrivenMachine], Any]
 

@@ -8,8 +8,8 @@ import pytest
 from consensual.machines import KeyValueStore, QuotaExceeded
 from consensual.machines.kv import transactions
 from consensual.raft.errors import TooLarge
+from tests.support.driven import DrivenMachine
 from tests.support.work import count_calls
-from tests.unit.machines.driven import DrivenMachine
 
 ALL = {'key': '\0', 'end': '\0'}
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyValueStore
+from tests.support.driven import DrivenMachine
 from tests.support.marks import seeds
-from tests.unit.machines.driven import DrivenMachine
 
 KEYS = 'a', 'b', 'é', 'key with spaces'
 VALUES = 'red', 1.5, None, {'é': [1, 2]}, 'a "quoted" text, and a comma'

@@ -6,7 +6,7 @@ A new cluster has lost the latest entries, so it uses their indexes again; see `
 import pytest
 
 from consensual.machines import KeyValueStore, Lock
-from tests.unit.machines.driven import DrivenMachine
+from tests.support.driven import DrivenMachine
 
 NEW_CLUSTER = 1_000_000
 """The term with which a cluster begins that has the data of an earlier one."""

@@ -16,8 +16,8 @@ from consensual.raft import RELEASE
 from consensual.raft.core.versions import smallest
 from consensual.raft.handlers import collect_processors, describe, find_added_commands, handler_of
 from consensual.raft.schema.compatibility import commands_of
-from tests.unit.http.client_clusters import ServedCluster
-from tests.unit.objects.clusters import LIMIT, use_protocol
+from tests.support.http.client_clusters import ServedCluster
+from tests.support.objects.clusters import LIMIT, use_protocol
 
 
 def unchanged(handler: Any) -> Any:

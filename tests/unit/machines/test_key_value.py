@@ -7,8 +7,8 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.raft import Context, StateMachine
+from tests.support.driven import DrivenMachine
 from tests.support.ids import readable
-from tests.unit.machines.driven import DrivenMachine
 
 VALUES = [None, True, 0, -1.5, 'text', '', [], {}, [1, [None]], {'z': {'b': [False]}, 'a': 2}]
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyValueStore
-from tests.unit.machines.driven import DrivenMachine
+from tests.support.driven import DrivenMachine
 
 
 @pytest.fixture(name='store')

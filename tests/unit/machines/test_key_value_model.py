@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from consensual.machines import KeyValueStore
-from tests.unit.machines.driven import DrivenMachine
+from tests.support.driven import DrivenMachine
 
 pytestmark = pytest.mark.more
 

@@ -7,7 +7,7 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import InvalidParameters
-from tests.unit.machines.driven import DrivenMachine
+from tests.support.driven import DrivenMachine
 
 LONG = 'é' * 512 + 'x'
 

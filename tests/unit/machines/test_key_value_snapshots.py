@@ -9,8 +9,8 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import InvalidParameters
+from tests.support.driven import DrivenMachine
 from tests.support.marks import seeds
-from tests.unit.machines.driven import DrivenMachine
 
 
 def apply_random_commands(store: DrivenMachine, random: Random, commands: int = 200) -> list[Any]:

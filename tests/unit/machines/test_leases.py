@@ -6,8 +6,8 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.testing import Simulation
+from tests.support.driven import DrivenMachine
 from tests.support.marks import seeds
-from tests.unit.machines.driven import DrivenMachine
 
 
 @pytest.fixture(name='store')

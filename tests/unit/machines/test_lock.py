@@ -10,7 +10,7 @@ import pytest
 from consensual.machines import Lock
 from consensual.raft import StateMachine
 from consensual.raft.errors import InvalidParameters
-from tests.unit.machines.driven import DrivenMachine
+from tests.support.driven import DrivenMachine
 
 
 @pytest.fixture(name='locks')

@@ -9,7 +9,7 @@ import pytest
 
 from consensual.machines import Lock
 from consensual.machines.lock import WAITING_LIMIT
-from tests.unit.machines.driven import DrivenMachine
+from tests.support.driven import DrivenMachine
 
 
 @pytest.fixture(name='locks')

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from consensual.machines import KeyValueStore
 from consensual.machines.kv.store import EXPIRY_LIMIT
+from tests.support.driven import DrivenMachine
 from tests.support.work import count_calls
-from tests.unit.machines.driven import DrivenMachine
 
 
 def make_store() -> DrivenMachine:

@@ -12,7 +12,7 @@ from zlib import crc32
 import pytest
 
 from consensual.machines import KeyValueStore
-from tests.unit.machines.driven import DrivenMachine
+from tests.support.driven import DrivenMachine
 
 CHECKSUMS = {1: 1025322336, 2: 545662433, 3: 2387976470, 4: 847054837}
 

@@ -21,8 +21,8 @@ from consensual.machines.kv.store import Store
 from consensual.machines.kv.transactions import COMPACTED, TOO_LARGE, Range
 from consensual.machines.kv.watches import CHUNK_LENGTH
 from consensual.raft.records import PROTOCOL_2
+from tests.support.driven import DrivenMachine, present_store
 from tests.support.marks import seeds
-from tests.unit.machines.driven import DrivenMachine, present_store
 
 MANY = HISTORY_LENGTH + 2 * TRIMMED
 LARGE = 'x' * 500_000

@@ -6,7 +6,7 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.machines.kv.store import parse_record
-from tests.unit.machines.driven import DrivenMachine
+from tests.support.driven import DrivenMachine
 
 
 @pytest.fixture(name='store')

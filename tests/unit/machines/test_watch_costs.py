@@ -8,8 +8,8 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.machines.kv.history import HISTORY_LENGTH
+from tests.support.driven import DrivenMachine
 from tests.support.work import count_calls
-from tests.unit.machines.driven import DrivenMachine
 
 pytestmark = pytest.mark.asyncio
 

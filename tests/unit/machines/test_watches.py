@@ -9,8 +9,8 @@ from consensual.machines import KeyChange, KeyValueStore, watch
 from consensual.machines.kv.watches import POLL_TIME
 from consensual.raft.errors import HistoryCompacted, InvalidParameters
 from consensual.testing import Simulation
+from tests.support.driven import DrivenMachine
 from tests.support.marks import seeds
-from tests.unit.machines.driven import DrivenMachine
 
 
 async def collect(query: Any, prefix: str, count: int, **options: Any) -> list[KeyChange]:

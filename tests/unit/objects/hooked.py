@@ -4,7 +4,7 @@ from typing import Any
 
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.core.versions import Program
-from tests.unit.objects.machines import apply
+from tests.support.objects.machines import apply
 
 
 def start(state: object, protocol: int, initial: Any = None) -> ObjectMachine:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from consensual.raft.chunks import SIZE
-from tests.unit.objects.holders import Replica, check_all_ways
+from tests.support.objects.holders import Replica, check_all_ways
 
 pytestmark = pytest.mark.parametrize(
     ('cls', 'text'),

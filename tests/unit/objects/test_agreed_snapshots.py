@@ -27,7 +27,7 @@ from consensual.raft.errors import (
     ProgramOutdated,
     SnapshotFailed,
 )
-from tests.unit.objects.clusters import three_nodes, use_protocol
+from tests.support.objects.clusters import three_nodes, use_protocol
 from tests.unit.objects.deployments import (
     STOP_TIME,
     agree,

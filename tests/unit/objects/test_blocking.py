@@ -16,8 +16,8 @@ from consensual._host import portal
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, ProcessorFailed
 from consensual.testing.free_ports import free_url
 from tests.support.files import names_in
-from tests.unit.objects.clusters import LIMIT, blocking_node, output_of, start_thread
-from tests.unit.objects.stock import Stock
+from tests.support.objects.clusters import LIMIT, blocking_node, output_of, start_thread
+from tests.support.objects.stock import Stock
 
 
 def test_calls_block_until_the_cluster_has_answered() -> None:
@@ -110,7 +110,7 @@ def test_call_on_the_event_loop_of_the_cluster_raises() -> None:
 INTERRUPTED_PROGRAM = """
 import os, signal
 from threading import Timer
-from tests.unit.objects.clusters import blocking_node
+from tests.support.objects.clusters import blocking_node
 
 signal.signal(signal.SIGINT, signal.default_int_handler)
 cluster = blocking_node()
@@ -135,7 +135,7 @@ def test_interrupted_caller_does_not_acquire_the_lock_and_the_program_can_end() 
 
 THREADED_PROGRAM = """
 from threading import Event, Thread, main_thread
-from tests.unit.objects.clusters import blocking_node
+from tests.support.objects.clusters import blocking_node
 
 is_open = Event()
 
@@ -213,7 +213,7 @@ def test_start_and_stop_can_be_repeated() -> None:
 STOPPED_AT_EXIT = """
 import atexit, sys
 from consensual import BlockingCluster
-from tests.unit.objects.stock import Stock
+from tests.support.objects.stock import Stock
 
 url, folder = sys.argv[1:]
 cluster = BlockingCluster(url, peers=[url], state=Stock(), data=folder)
@@ -233,7 +233,7 @@ def test_cluster_can_be_stopped_when_the_program_ends(tmp_path: Path) -> None:
 
 FORKING_PROGRAM = """
 import os, warnings
-from tests.unit.objects.clusters import blocking_node
+from tests.support.objects.clusters import blocking_node
 
 warnings.simplefilter('ignore')  # about a fork beside threads
 cluster = blocking_node()

@@ -17,8 +17,8 @@ from consensual import (
     prepare,
 )
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import blocking_node, one_node, three_nodes
-from tests.unit.objects.stock import Delivery, Size
+from tests.support.objects.clusters import blocking_node, one_node, three_nodes
+from tests.support.objects.stock import Delivery, Size
 
 
 @dataclass

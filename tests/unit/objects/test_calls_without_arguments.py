@@ -10,8 +10,8 @@ from consensual.cli import main
 from consensual.http import Client
 from consensual.raft.errors import InvalidParameters
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import consensual
-from tests.unit.http.serving import ask, served
+from tests.support.http.served_cluster import consensual
+from tests.support.http.serving import ask, served
 
 pytestmark = pytest.mark.asyncio
 

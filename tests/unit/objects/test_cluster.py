@@ -22,8 +22,8 @@ from consensual.raft.errors import (
     WaitingInsideProcessor,
 )
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import PEERS, one_node, three_nodes
-from tests.unit.objects.stock import Counter, Delivery, Size, Stock
+from tests.support.objects.clusters import PEERS, one_node, three_nodes
+from tests.support.objects.stock import Counter, Delivery, Size, Stock
 
 pytestmark = in_virtual_time
 

@@ -7,7 +7,7 @@ import pytest
 from consensual.collections import Counter, Queue
 from consensual.raft import RELEASE
 from consensual.testing import Simulation
-from tests.unit.objects.clusters import use_protocol
+from tests.support.objects.clusters import use_protocol
 
 
 @dataclass

@@ -13,7 +13,7 @@ import pytest
 
 from consensual._host import portal
 from consensual.raft.errors import NodeStopped
-from tests.unit.objects.clusters import LIMIT, blocking_node, start_thread
+from tests.support.objects.clusters import LIMIT, blocking_node, start_thread
 
 ITERATIONS = 12
 """More iterations than an event loop needs from its last call to its end."""

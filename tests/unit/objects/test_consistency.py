@@ -8,7 +8,7 @@ import pytest
 
 from consensual import command
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import three_nodes
+from tests.support.objects.clusters import three_nodes
 
 pytestmark = in_virtual_time
 

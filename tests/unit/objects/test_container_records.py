@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from consensual.raft.errors import InvalidParameters
-from tests.unit.objects.holders import Replica
+from tests.support.objects.holders import Replica
 
 
 @dataclass

@@ -24,8 +24,8 @@ from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.chunks import SIZE, is_deferred
 from consensual.raft.errors import InvalidParameters
-from tests.unit.objects.holders import Replica, check_all_ways, exactly
-from tests.unit.objects.snapshot_lines import read, write
+from tests.support.objects.holders import Replica, check_all_ways, exactly
+from tests.support.objects.snapshot_lines import read, write
 
 T = TypeVar('T')
 

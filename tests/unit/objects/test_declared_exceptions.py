@@ -24,7 +24,7 @@ from consensual._parts import find_method
 from consensual.raft.errors import LeaseLost, NoLeader, ProcessorFailed
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.testing.free_ports import free_url
-from tests.unit.objects.clusters import one_node, three_nodes, use_protocol
+from tests.support.objects.clusters import one_node, three_nodes, use_protocol
 
 
 class SoldOut(Exception):

@@ -8,8 +8,8 @@ import pytest
 from consensual import Cluster, Overloaded, ProcessorFailed, QuotaExceeded, command, direct
 from consensual.objects import QuotaUsage, within_quota
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import PEERS
 from tests.support.waiting import until
-from tests.unit.objects.clusters import PEERS
 from tests.unit.objects.stack import limit_of
 
 pytestmark = in_virtual_time

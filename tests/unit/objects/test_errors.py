@@ -5,8 +5,8 @@ import pytest
 from consensual import command, query
 from consensual.raft.errors import NodeStopped, ProcessorFailed
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node, three_nodes
-from tests.unit.objects.stock import Stock
+from tests.support.objects.clusters import one_node, three_nodes
+from tests.support.objects.stock import Stock
 
 pytestmark = in_virtual_time
 

@@ -23,7 +23,7 @@ from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.chunks import is_deferred, join
 from consensual.raft.core.versions import Program
-from tests.unit.objects.snapshot_lines import write
+from tests.support.objects.snapshot_lines import write
 
 T = TypeVar('T')
 

@@ -13,7 +13,7 @@ from consensual.objects import Cluster
 from consensual.raft.errors import InvalidParameters, NodeStopped, NotMember
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node, three_nodes, use_protocol
+from tests.support.objects.clusters import one_node, three_nodes, use_protocol
 from tests.unit.objects.cut_network import network as network  # noqa: PLC0414 - a fixture
 
 pytestmark = in_virtual_time

@@ -19,10 +19,10 @@ from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.handlers import text_for_log
+from tests.support.objects.holders import Replica
+from tests.support.objects.machines import apply
 from tests.support.work import count_calls
-from tests.unit.objects.holders import Replica
 from tests.unit.objects.hooked import start
-from tests.unit.objects.machines import apply
 
 
 class Clock:

@@ -17,7 +17,7 @@ from consensual.objects.codec.comparison import FEW, Comparison
 from consensual.objects.codec.rules import RULES
 from consensual.raft.chunks import is_deferred, join
 from consensual.raft.driver.checks.digest import compute_digest
-from tests.unit.objects.snapshot_lines import count_steps, read, write
+from tests.support.objects.snapshot_lines import count_steps, read, write
 
 MANY = 3 * FEW
 

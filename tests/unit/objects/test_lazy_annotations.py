@@ -12,7 +12,7 @@ from consensual.cli.serve.main import load_state_machine
 from consensual.collections import Queue
 from consensual.raft import CommandHandler
 from consensual.testing import Simulation, settle
-from tests.unit.collections.workers import one_node, working
+from tests.support.objects.workers import one_node, working
 
 if TYPE_CHECKING:
     from numbers import Number

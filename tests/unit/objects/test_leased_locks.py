@@ -14,7 +14,7 @@ from consensual.raft.built_in import RENEW_LEASES
 from consensual.raft.errors import InvalidParameters, Overloaded, ProcessorFailed
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import lock_without_lease, one_node, three_nodes
+from tests.support.objects.clusters import lock_without_lease, one_node, three_nodes
 from tests.unit.objects.cut_network import network  # noqa: F401 - a fixture
 from tests.unit.objects.lock_costs import record_commands, seconds_to_acquire
 

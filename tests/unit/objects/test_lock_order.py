@@ -13,9 +13,9 @@ from consensual.machines import Lock
 from consensual.objects import Cluster
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE
 from consensual.raft.calls.lease_holder import LeaseHolder
+from tests.support.driven import DrivenMachine
 from tests.support.marks import in_virtual_time
-from tests.unit.machines.driven import DrivenMachine
-from tests.unit.objects.clusters import lock_without_lease, three_nodes
+from tests.support.objects.clusters import lock_without_lease, three_nodes
 from tests.unit.objects.lock_costs import record_commands
 
 pytestmark = in_virtual_time

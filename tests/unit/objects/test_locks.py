@@ -14,7 +14,7 @@ from consensual.objects import Cluster
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, NotMember
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node, three_nodes, use_protocol
+from tests.support.objects.clusters import one_node, three_nodes, use_protocol
 from tests.unit.objects.lock_costs import record_commands, seconds_to_acquire
 
 pytestmark = in_virtual_time

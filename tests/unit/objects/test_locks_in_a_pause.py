@@ -9,7 +9,7 @@ import pytest
 from consensual import Cluster, command
 from consensual.raft.errors import LockLost
 from tests.support.blockable_loop import BlockableLoop
-from tests.unit.objects.clusters import one_node
+from tests.support.objects.clusters import one_node
 from tests.unit.raft.node.blockable import on_blockable_loop
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
 

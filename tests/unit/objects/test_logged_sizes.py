@@ -3,9 +3,9 @@
 import pytest
 
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import three_nodes
+from tests.support.objects.shared_parts import Shared
 from tests.support.waiting import until
-from tests.unit.collections.shared_parts import Shared
-from tests.unit.objects.clusters import three_nodes
 
 pytestmark = in_virtual_time
 

@@ -23,8 +23,8 @@ from consensual.raft.driver.apply.snapshot_codec import (
 )
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
-from tests.unit.objects.machines import apply, started
-from tests.unit.objects.stock import Size, Stock
+from tests.support.objects.machines import apply, started
+from tests.support.objects.stock import Size, Stock
 
 
 def test_attribute_without_an_annotation_is_refused() -> None:

@@ -20,8 +20,8 @@ from consensual import command, context, direct
 from consensual.objects.codec.comparison import FEW
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.errors import ProcessorFailed
-from tests.unit.objects.clusters import one_node, use_protocol
-from tests.unit.objects.holders import Replica, exactly
+from tests.support.objects.clusters import one_node, use_protocol
+from tests.support.objects.holders import Replica, exactly
 
 BERLIN = ZoneInfo('Europe/Berlin')
 NINE = datetime(2026, 3, 28, 9, tzinfo=BERLIN)

@@ -6,7 +6,7 @@ from consensual.objects import command
 from consensual.objects.methods import Method
 from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node
+from tests.support.objects.clusters import one_node
 
 
 def left(_self: object, item: str, *, least: int = 0) -> int:

@@ -14,8 +14,7 @@ from msgspec import Struct
 from consensual import after_migration, command, context, migrate_backup
 from consensual.raft.errors import StorageFailed
 from tests.support.marks import in_virtual_time
-from tests.support.waiting import until
-from tests.unit.objects.migrating import (
+from tests.support.objects.migrating import (
     back_up,
     check_refusal,
     holder,
@@ -24,6 +23,7 @@ from tests.unit.objects.migrating import (
     start,
     store,
 )
+from tests.support.waiting import until
 
 pytestmark = in_virtual_time
 

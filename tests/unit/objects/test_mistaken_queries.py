@@ -7,7 +7,7 @@ import pytest
 
 from consensual import command, context, query
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node, three_nodes
+from tests.support.objects.clusters import one_node, three_nodes
 
 pytestmark = in_virtual_time
 

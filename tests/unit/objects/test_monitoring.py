@@ -13,7 +13,7 @@ from consensual.http.rest.prometheus import PrometheusCollector
 from consensual.objects import Metric, Table, metrics
 from consensual.raft import Problem
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node, three_nodes
+from tests.support.objects.clusters import one_node, three_nodes
 from tests.unit.objects.door import Door
 
 pytestmark = in_virtual_time

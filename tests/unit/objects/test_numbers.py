@@ -12,7 +12,7 @@ from consensual.objects.codec.capture import StateCopier
 from consensual.objects.codec.comparison import Comparison
 from consensual.objects.codec.rules import INITIAL
 from consensual.raft.errors import InvalidParameters
-from tests.unit.objects.holders import Replica, exactly
+from tests.support.objects.holders import Replica, exactly
 
 
 @dataclass

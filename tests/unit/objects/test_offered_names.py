@@ -8,9 +8,9 @@ from consensual import BlockingCluster, Cluster
 from consensual.http import Client
 from consensual.raft.errors import UnknownAction, UnknownQuery
 from consensual.testing.free_ports import free_url
-from tests.unit.collections.shared_parts import Shared
-from tests.unit.http.serving import ask, served
-from tests.unit.objects.clusters import one_node
+from tests.support.http.serving import ask, served
+from tests.support.objects.clusters import one_node
+from tests.support.objects.shared_parts import Shared
 
 
 @pytest.mark.asyncio

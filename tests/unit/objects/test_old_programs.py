@@ -9,7 +9,7 @@ from consensual import Cluster, Node, cluster_of
 from consensual.collections import Queue
 from consensual.raft import communication
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node
+from tests.support.objects.clusters import one_node
 
 pytestmark = in_virtual_time
 

@@ -17,8 +17,8 @@ from consensual.raft import Problem
 from consensual.raft.errors import InvalidParameters, StorageFailed, StorageMismatch
 from consensual.storage.backup import write_backup
 from consensual.testing.free_ports import free_url
-from tests.unit.cli.served_cluster import consensual
-from tests.unit.objects.clusters import three_nodes
+from tests.support.http.served_cluster import consensual
+from tests.support.objects.clusters import three_nodes
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

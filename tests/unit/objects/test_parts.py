@@ -13,8 +13,8 @@ from consensual.raft import Context
 from consensual.raft.errors import InvalidParameters, ProcessorFailed, WaitingInsideProcessor
 from consensual.raft.schema.compatibility import find_missing
 from consensual.testing import Simulation, check_commands
-from tests.unit.objects.clusters import one_node, three_nodes
-from tests.unit.objects.machines import apply, started
+from tests.support.objects.clusters import one_node, three_nodes
+from tests.support.objects.machines import apply, started
 from tests.unit.objects.part_upgrades import upgrade
 
 T = TypeVar('T')

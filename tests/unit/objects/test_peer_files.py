@@ -24,8 +24,8 @@ from consensual.raft.records import (
 from consensual.storage import SQLiteStorage
 from consensual.storage.backup import write_backup
 from consensual.storage.sqlite.peer_files import StorageBesidePeers
+from tests.support.objects.clusters import LIMIT, PEERS
 from tests.support.waiting import until
-from tests.unit.objects.clusters import LIMIT, PEERS
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 

@@ -15,8 +15,8 @@ from consensual.raft import Gauge
 from consensual.raft.driver import reports
 from consensual.raft.errors import InvalidParameters, Overloaded, ProcessorFailed
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import PEERS, one_node, three_nodes, use_protocol
 from tests.support.waiting import until
-from tests.unit.objects.clusters import PEERS, one_node, three_nodes, use_protocol
 from tests.unit.objects.stack import Stack, T, limit_of
 
 pytestmark = in_virtual_time

@@ -12,7 +12,7 @@ import pytest
 
 from consensual import Cluster, command
 from consensual.raft.errors import UnknownAction
-from tests.unit.objects.stock import Counter
+from tests.support.objects.stock import Counter
 
 pytestmark = pytest.mark.asyncio
 

@@ -10,7 +10,7 @@ import pytest
 
 from consensual.objects import command, query
 from consensual.objects.machine import ObjectMachine
-from tests.unit.objects.machines import apply, started
+from tests.support.objects.machines import apply, started
 
 PAPERS = ['white', 'black']
 messages = count(1)

@@ -14,7 +14,7 @@ from consensual.http import BlockingClient, Client
 from consensual.objects import Cluster, command
 from consensual.raft.errors import InvalidParameters, ProcessorFailed, UnknownAction
 from consensual.testing.free_ports import free_url
-from tests.unit.objects.stock import Delivery, Size, Stock
+from tests.support.objects.stock import Delivery, Size, Stock
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,7 +9,7 @@ from msgspec import UNSET, Meta, Raw, Struct, UnsetType, json
 
 from consensual.objects.codec.capture import StateCopier
 from consensual.objects.codec.comparison import Comparison
-from tests.unit.objects.snapshot_lines import read, write
+from tests.support.objects.snapshot_lines import read, write
 
 T = TypeVar('T')
 

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from consensual.objects import Cluster, command
 from consensual.objects.machine import ObjectMachine
-from tests.unit.objects.stock import Size
+from tests.support.objects.stock import Size
 
 LETTERS = frozenset('abcdefgh')
 

@@ -9,7 +9,7 @@ import pytest
 
 from consensual.objects import command
 from consensual.raft.errors import ProcessorFailed
-from tests.unit.objects.clusters import one_node
+from tests.support.objects.clusters import one_node
 
 
 @dataclass

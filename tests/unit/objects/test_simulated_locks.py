@@ -11,7 +11,7 @@ from consensual.objects import Cluster
 from consensual.raft.errors import LockLost
 from consensual.testing import Simulation
 from tests.support.marks import seeds
-from tests.unit.objects.stock import Stock
+from tests.support.objects.stock import Stock
 
 
 @pytest.mark.more

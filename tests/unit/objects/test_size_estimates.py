@@ -7,8 +7,8 @@ from typing import Any
 from msgspec import json
 
 from consensual import QuotaUsage, command, estimate_size
-from tests.unit.collections.workers import one_node
-from tests.unit.objects.shelf import in_virtual_time
+from tests.support.objects.shelf import in_virtual_time
+from tests.support.objects.workers import one_node
 
 PIECES = '"', '\\', '\\"', ',', ':', '{', '}', '[', ']', '{}', '[]', 's', ' ', '\n', '\0', 'é', '😀'
 

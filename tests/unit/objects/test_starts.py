@@ -6,7 +6,7 @@ import pytest
 
 from consensual import command, context
 from consensual.raft.errors import Overloaded
-from tests.unit.objects.clusters import use_protocol
+from tests.support.objects.clusters import use_protocol
 from tests.unit.objects.deployments import (
     bank,
     call,

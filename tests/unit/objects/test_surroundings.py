@@ -19,9 +19,9 @@ from consensual.raft.core.versions import Program
 from consensual.raft.errors import ProcessorFailed
 from consensual.raft.schema.compatibility import activate_schema
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import PEERS, one_node
+from tests.support.objects.clusters import PEERS, one_node
+from tests.support.objects.machines import apply
 from tests.unit.objects.hooked import start
-from tests.unit.objects.machines import apply
 from tests.unit.objects.stored import stored_before
 
 pytestmark = in_virtual_time

@@ -26,8 +26,8 @@ from consensual.raft.calls.waiting import CONDITIONAL
 from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
 from consensual.testing import Simulation
 from tests.support.cluster import make_nodes, urls_of
-from tests.unit.objects.clusters import blocking_node, one_node
-from tests.unit.objects.migrating import back_up, migrate
+from tests.support.objects.clusters import blocking_node, one_node
+from tests.support.objects.migrating import back_up, migrate
 
 ADVICE = r'write direct\(….contains\)'
 

@@ -10,9 +10,9 @@ import pytest
 from consensual import command, context, query
 from consensual.raft.errors import InvalidParameters
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import one_node
-from tests.unit.objects.holders import Replica, exactly
-from tests.unit.objects.undecodable import DataclassPeriod, Labelled, Period, Rate
+from tests.support.objects.clusters import one_node
+from tests.support.objects.holders import Replica, exactly
+from tests.support.objects.undecodable import DataclassPeriod, Labelled, Period, Rate
 
 pytestmark = in_virtual_time
 

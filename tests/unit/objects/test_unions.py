@@ -17,8 +17,8 @@ from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
 from consensual.raft.errors import InvalidParameters, NotInUse, ProgramOutdated
 from consensual.raft.schema.compatibility import activate_schema, find_missing
-from tests.unit.objects.clusters import one_node
-from tests.unit.objects.holders import Replica, check_all_ways
+from tests.support.objects.clusters import one_node
+from tests.support.objects.holders import Replica, check_all_ways
 
 
 @dataclass

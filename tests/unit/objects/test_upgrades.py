@@ -20,8 +20,8 @@ from consensual.raft.core.versions import Program
 from consensual.raft.errors import ClusterForming, ConsensualError, UnknownAction
 from consensual.raft.schema.compatibility import activate_schema
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import PEERS, three_nodes
-from tests.unit.objects.stock import Counter
+from tests.support.objects.clusters import PEERS, three_nodes
+from tests.support.objects.stock import Counter
 from tests.unit.objects.stored import stored_before
 
 pytestmark = [*in_virtual_time, pytest.mark.usefixtures('killed_at_stop')]

@@ -24,9 +24,9 @@ from consensual import (
 from consensual.objects.machine import ObjectMachine
 from consensual.raft.schema.compatibility import find_missing
 from consensual.testing import CopiesDiffer, Simulation, check_commands, faults
-from tests.unit.objects.clusters import one_node, three_nodes
-from tests.unit.objects.machines import apply, started
-from tests.unit.objects.shelf import Shelf, by_role, collect, in_virtual_time, start
+from tests.support.objects.clusters import one_node, three_nodes
+from tests.support.objects.machines import apply, started
+from tests.support.objects.shelf import Shelf, by_role, collect, in_virtual_time, start
 
 # Watches.
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.integration.releases.history import ROOT, copy_present, run_with
+from tests.support.history import ROOT, copy_present, run_with
 from tests.unit.simulation.aborted_jobs import run_seed
 
 pytestmark = pytest.mark.more

@@ -5,7 +5,7 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from tests.unit.storage.sqlite_files import HARD_STATE, SNAPSHOT, STORED
+from tests.support.sqlite.sqlite_files import HARD_STATE, SNAPSHOT, STORED
 
 DATA = Random(1).randbytes(600_000)  # three pieces
 

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from consensual.raft import Stored
 from consensual.storage.sqlite.writer import Database
-from tests.unit.storage.sqlite_files import FRAME, wal_of
+from tests.support.sqlite.sqlite_files import FRAME, wal_of
 
 PAGE = 4096
 """Bytes of a page of an SQLite file."""

@@ -14,8 +14,8 @@ from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed
 from consensual.storage.backup import check_writable, read_backup, write_backup
 from consensual.storage.sqlite.files import wal_of
 from consensual.storage.sqlite.writer import Database
+from tests.support.sqlite.sqlite_files import SNAPSHOT, make
 from tests.unit.storage.example_backup import BACKUP, DATA
-from tests.unit.storage.sqlite_files import SNAPSHOT, make
 
 
 def test_backup_is_read_as_it_was_written(tmp_path: Path) -> None:

@@ -9,8 +9,8 @@ from yarl import URL
 from consensual.storage.directory import adopt_readdressed
 from consensual.storage.sqlite.files import wal_of
 from consensual.storage.sqlite.writer import Database
+from tests.support.sqlite.sqlite_files import HARD_STATE, append
 from tests.unit.storage.kill_points import load
-from tests.unit.storage.sqlite_files import HARD_STATE, append
 
 pytestmark = pytest.mark.usefixtures('unsynced')
 

@@ -13,8 +13,7 @@ from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed
 from consensual.storage.sqlite import schema as records
 from consensual.storage.sqlite import writer
 from consensual.storage.sqlite.writer import Database
-from tests.unit.storage.kill_points import recorded
-from tests.unit.storage.sqlite_files import (
+from tests.support.sqlite.sqlite_files import (
     FRAME,
     SNAPSHOT,
     STORED,
@@ -31,6 +30,7 @@ from tests.unit.storage.sqlite_files import (
     wal_of,
     written_in,
 )
+from tests.unit.storage.kill_points import recorded
 
 pytestmark = pytest.mark.asyncio
 

@@ -15,8 +15,8 @@ from consensual.storage.sqlite import storage as sqlite
 from consensual.storage.sqlite import writer
 from consensual.storage.sqlite.reader import CHECKPOINT_FRAMES
 from consensual.storage.sqlite.writer import Database
+from tests.support.sqlite.sqlite_files import close, loaded, make
 from tests.support.waiting import until
-from tests.unit.storage.sqlite_files import close, loaded, make
 from tests.unit.storage.timed_writes import LONG, write_of
 
 pytestmark = pytest.mark.asyncio

@@ -19,8 +19,7 @@ from consensual.storage import SQLiteStorage
 from consensual.storage.backup import check_writable
 from consensual.storage.sqlite import reader, storage
 from consensual.storage.sqlite.writer import Database
-from tests.unit.storage.kill_points import load
-from tests.unit.storage.sqlite_files import (
+from tests.support.sqlite.sqlite_files import (
     FRAME,
     append,
     copy_of,
@@ -28,6 +27,7 @@ from tests.unit.storage.sqlite_files import (
     files_beside,
     written_in,
 )
+from tests.unit.storage.kill_points import load
 
 pytestmark = pytest.mark.skipif(os.name != 'posix', reason='SQLite follows links only on POSIX')
 
@@ -35,7 +35,7 @@ WRITE_AND_DIE = """
 import os, signal, sys
 from pathlib import Path
 from consensual.storage.sqlite.writer import Database
-from tests.unit.storage.sqlite_files import append
+from tests.support.sqlite.sqlite_files import append
 
 database = Database(Path(sys.argv[1]))
 database.load()

@@ -14,8 +14,7 @@ from consensual.raft.errors import StorageCorrupted
 from consensual.storage import MemoryStorage
 from consensual.storage.sqlite import schema
 from consensual.storage.sqlite.writer import Database
-from tests.unit.storage.kill_points import load, recorded
-from tests.unit.storage.sqlite_files import (
+from tests.support.sqlite.sqlite_files import (
     ENTRIES,
     HARD_STATE,
     SNAPSHOT,
@@ -24,6 +23,7 @@ from tests.unit.storage.sqlite_files import (
     execute,
     make_format_1,
 )
+from tests.unit.storage.kill_points import load, recorded
 
 pytestmark = pytest.mark.usefixtures('unsynced')
 

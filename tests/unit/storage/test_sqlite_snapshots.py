@@ -18,7 +18,7 @@ from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command
 from consensual.raft.errors import StorageFailed
 from consensual.storage import SQLiteStorage
-from tests.unit.storage.sqlite_files import (
+from tests.support.sqlite.sqlite_files import (
     HARD_STATE,
     SNAPSHOT,
     append,

@@ -9,8 +9,7 @@ from msgspec.structs import replace
 from consensual.raft import Write
 from consensual.raft.errors import StorageCorrupted
 from consensual.storage.sqlite.writer import Database
-from tests.unit.storage.kill_points import load
-from tests.unit.storage.sqlite_files import (
+from tests.support.sqlite.sqlite_files import (
     FRAME,
     HARD_STATE,
     append,
@@ -20,6 +19,7 @@ from tests.unit.storage.sqlite_files import (
     wal_of,
     written_in,
 )
+from tests.unit.storage.kill_points import load
 
 pytestmark = pytest.mark.usefixtures('unsynced')
 

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from consensual.storage.sqlite import writer
 from consensual.storage.sqlite.writer import Database
+from tests.support.sqlite.sqlite_files import append, count_commands
 from tests.unit.storage.kill_points import Files, Recorder, recorded
-from tests.unit.storage.sqlite_files import append, count_commands
 
 pytestmark = pytest.mark.usefixtures('unsynced')
 

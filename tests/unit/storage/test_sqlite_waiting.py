@@ -9,7 +9,7 @@ import pytest
 from consensual.raft.errors import StorageFailed
 from consensual.storage.sqlite import storage as sqlite
 from consensual.storage.sqlite.writer import Database
-from tests.unit.storage.sqlite_files import loaded, make
+from tests.support.sqlite.sqlite_files import loaded, make
 from tests.unit.storage.timed_writes import LONG, write_of
 
 pytestmark = pytest.mark.asyncio

@@ -22,11 +22,11 @@ from consensual.storage.directory import adopt_readdressed
 from consensual.storage.sqlite.files import sync_directory, wal_of
 from consensual.storage.sqlite.reader import PREALLOCATED_WAL_SIZE, check_wal
 from consensual.storage.sqlite.writer import Database
+from tests.support.sqlite.sqlite_files import FRAME, HARD_STATE, append, written_in
 from tests.unit.storage.example_backup import BACKUP
 from tests.unit.storage.failing_checkpoints import failing_steps
 from tests.unit.storage.kill_points import load
 from tests.unit.storage.killed_files import killed_after
-from tests.unit.storage.sqlite_files import FRAME, HARD_STATE, append, written_in
 
 fcntl = pytest.importorskip('fcntl')
 

@@ -1,7 +1,7 @@
 """The error of a failed test names the nodes that were removed, because their state is stale."""
 
 from consensual.testing import Simulation, settle
-from tests.unit.testing.adder import Adder
+from tests.support.adder import Adder
 
 
 def find_notes(simulation: Simulation) -> list[str]:

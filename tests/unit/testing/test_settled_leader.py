@@ -1,7 +1,7 @@
 """After `settle`, a cluster whose majority has its data has a leader, whose state tests read."""
 
 from consensual.testing import Simulation, settle
-from tests.unit.testing.adder import Adder
+from tests.support.adder import Adder
 
 
 def test_settle_waits_for_voters_that_do_not_know_their_configuration_is_committed() -> None:

@@ -19,8 +19,8 @@ from consensual.testing.simulation.call import ProcessCrashed
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.simulation import InvariantsBroken, Simulation
 from consensual.testing.traces.recorder import load, replay
-from tests.unit.testing.adder import Tally
-from tests.unit.testing.programs import run_python
+from tests.support.adder import Tally
+from tests.support.run_python import run_python
 
 
 @pytest.fixture(name='simulation')

@@ -20,7 +20,7 @@ from consensual.raft.core.log import Log
 from consensual.raft.core.state import State
 from consensual.testing import ScheduledFault, Simulation, schedule_faults, settle
 from consensual.testing.faults import TakeSnapshot
-from tests.unit.testing.adder import Adder, Tally
+from tests.support.adder import Adder, Tally
 
 Patch = pytest.MonkeyPatch
 SNAPSHOT_EVERY = 10

@@ -10,7 +10,7 @@ import pytest
 from consensual.testing import __main__
 from consensual.testing.__main__ import main
 from consensual.testing.soak.cluster import Plan, Report, Store
-from tests.unit.testing.programs import run_python
+from tests.support.run_python import run_python
 
 Output = pytest.CaptureFixture[str]
 

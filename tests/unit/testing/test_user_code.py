@@ -14,8 +14,8 @@ import pytest
 from consensual.raft.errors import ClusterForming, TooLarge
 from consensual.raft.parameters import SIZE_LIMIT
 from consensual.testing import Simulation, settle
+from tests.support.adder import Adder
 from tests.unit.simulation.ledger import broken_invariants
-from tests.unit.testing.adder import Adder
 
 
 def test_query_may_raise_any_error(simulation: Simulation) -> None:

@@ -16,8 +16,8 @@ import msgspec
 from yarl import URL
 
 from consensual.cli.rest_client import RequestError, RestClient
-from tests.integration.processes.cluster import wait_until
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.cluster import wait_until
+from tests.support.processes.program import Program, killed_at_the_end
 from tests.system.network import namespaces
 from tests.system.network.steady_load import clients, member
 from tests.system.network.steady_load.findings import Event, Findings, Usage

@@ -10,7 +10,7 @@ from consensual import Lease, command, direct
 from consensual.collections import Cron, Queue
 from consensual.collections.cron import CronEntry, CronRun
 from consensual.testing import check_commands
-from tests.unit.collections.workers import one_node
+from tests.support.objects.workers import one_node
 
 DUE = datetime(2027, 1, 4, 9, tzinfo=UTC)
 PLAN = {'a key of a later release': 'any text'}

@@ -17,7 +17,7 @@ from consensual.raft import node as node_module
 from consensual.raft.errors import TooLarge
 from consensual.storage import SQLiteStorage
 from consensual.testing.free_ports import free_url
-from tests.unit.etcd.json_api.requests import A, Stores, ask, error, served, served_store
+from tests.support.etcd.requests import A, Stores, ask, error, served, served_store
 
 pytestmark = pytest.mark.asyncio
 

@@ -16,8 +16,8 @@ from consensual.etcd import EtcdApi
 from consensual.etcd.responses import member_id_of
 from consensual.http.rest import Rest
 from consensual.raft import Node
-from tests.unit.etcd.json_api.requests import A, Stores, ask, error, next_message
-from tests.unit.http.serving import Client, Open
+from tests.support.etcd.requests import A, Stores, ask, error, next_message
+from tests.support.http.serving import Client, Open
 
 pytestmark = pytest.mark.asyncio
 

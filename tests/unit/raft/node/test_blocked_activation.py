@@ -6,7 +6,7 @@ import pytest
 
 from consensual.raft import RELEASE
 from consensual.testing import Simulation
-from tests.unit.objects.clusters import use_protocol
+from tests.support.objects.clusters import use_protocol
 
 pytestmark = pytest.mark.more
 

@@ -28,8 +28,8 @@ from tests.support.bulk import Report
 from tests.support.cluster import HEARTBEAT, Cluster, Deliver, answer, cut, lose_reply
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import use_protocol
 from tests.support.waiting import until
-from tests.unit.objects.clusters import use_protocol
 from tests.unit.raft.node.diverging import NOTICED, Counters, restart_after_a_wrong_state
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 

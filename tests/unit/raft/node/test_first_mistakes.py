@@ -14,8 +14,8 @@ from consensual.raft import Node
 from consensual.raft.communication import Receiver, Sender
 from consensual.raft.errors import LeadershipLost, NotMember, Overloaded
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import PEERS, three_nodes
 from tests.support.waiting import until
-from tests.unit.objects.clusters import PEERS, three_nodes
 
 pytestmark = in_virtual_time
 

@@ -9,7 +9,7 @@ from consensual.raft.driver.checks.divergence import INTERVAL
 from consensual.raft.errors import ProcessorFailed, SnapshotFailed
 from tests.support.cluster import Cluster, join
 from tests.support.marks import in_virtual_time
-from tests.unit.objects.clusters import use_protocol
+from tests.support.objects.clusters import use_protocol
 from tests.unit.raft.node.diverging import NOTICED
 from tests.unit.raft.node.guests import Guests, reports
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor

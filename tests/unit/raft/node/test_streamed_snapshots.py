@@ -22,8 +22,8 @@ from consensual.raft.interfaces import SnapshotData, streaming_of
 from consensual.storage import MemoryStorage, SQLiteStorage
 from consensual.storage.backup import read_backup, write_backup
 from tests.support.cluster import Cluster, hang, urls_of
+from tests.support.objects.clusters import use_protocol
 from tests.support.waiting import until
-from tests.unit.objects.clusters import use_protocol
 
 pytestmark = pytest.mark.asyncio
 

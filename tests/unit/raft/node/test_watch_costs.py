@@ -10,8 +10,8 @@ import pytest
 
 from consensual import TooManyWaiting, query
 from tests.support.marks import needs_virtual_time
-from tests.unit.objects.clusters import one_node
-from tests.unit.objects.shelf import Shelf, collect, in_virtual_time
+from tests.support.objects.clusters import one_node
+from tests.support.objects.shelf import Shelf, collect, in_virtual_time
 
 
 class Bench:

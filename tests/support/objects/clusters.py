@@ -19,7 +19,7 @@ from consensual import BlockingCluster, Cluster
 from consensual._handles.locks.legacy import LegacyLocks
 from consensual._handles.locks.strategy import PREFIX
 from consensual.raft.handlers import describe
-from tests.unit.objects.stock import Stock
+from tests.support.objects.stock import Stock
 
 PEERS = ['memory://a', 'memory://b', 'memory://c']
 

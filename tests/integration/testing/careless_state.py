@@ -16,7 +16,7 @@ from itertools import count, cycle
 from typing import Any, ClassVar, Optional
 
 from consensual import command, query
-from tests.unit.testing.careless_classes import CASES, Comment, found
+from tests.integration.testing.careless_classes import CASES, Comment, found
 
 __all__ = ['CASES']
 

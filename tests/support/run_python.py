@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 
 NO_PLUGINS = {'PYTEST_ADDOPTS': '-W error', 'PYTEST_DISABLE_PLUGIN_AUTOLOAD': '1'}
 """Environment variables for pytest without the plugins that are installed here."""

@@ -16,7 +16,7 @@ from grpc import aio
 from consensual.etcd.errors import STATUSES
 from consensual.etcd.grpc.messages import METHODS, class_of
 from consensual.etcd.grpc.server import PATHS
-from tests.system.etcd.connection import Answer
+from tests.support.etcd.connection import Answer
 
 NAMES = {path[1:]: name for name, path in PATHS.items()}
 """The method for each path of the JSON API."""

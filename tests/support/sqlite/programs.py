@@ -19,7 +19,7 @@ def program(text: str, *arguments: object) -> 'Iterator[subprocess.Popen[str]]':
     text = (
         'import asyncio, os, sys\n'
         'from pathlib import Path\n'
-        'from tests.unit.storage.sqlite_files import *\n'
+        'from tests.support.sqlite.sqlite_files import *\n'
         f'{text}\n'
         'asyncio.run(main(Path(sys.argv[1])))\n'
     )

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.integration.releases.history import ROOT, package_of
+from tests.support.history import ROOT, package_of
 
 Code = Mapping[str, str]
 """The environment of a process that uses the code of one release, and today's tests."""

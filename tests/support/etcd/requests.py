@@ -14,7 +14,7 @@ from consensual.etcd import EtcdApi
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from tests.support.cluster import Cluster
-from tests.unit.http.serving import Client, Open
+from tests.support.http.serving import Client, Open
 
 A, B = 'YQ==', 'Yg=='
 

@@ -3,7 +3,7 @@
 from contextlib import suppress
 
 from consensual.collections import FailJob, Retry
-from tests.unit.collections.workers import working
+from tests.support.objects.workers import working
 
 
 async def render(size):

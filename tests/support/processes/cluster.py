@@ -15,7 +15,7 @@ from yarl import URL
 
 from consensual.cli.rest_client import RequestError, RestClient
 from consensual.testing.free_ports import free_url
-from tests.integration.processes.program import Program, killed_at_the_end
+from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.waiting import until
 
 HEARTBEAT = 0.1

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from yarl import URL
 
 from consensual.collections import QueueSizes
-from tests.integration.processes.program import Program
-from tests.integration.processes.releases import Code
-from tests.system.pipeline import stages
-from tests.system.pipeline.stages import STAGES, Pipeline
+from tests.support.pipeline import stages
+from tests.support.pipeline.stages import STAGES, Pipeline
+from tests.support.processes.program import Program
+from tests.support.processes.releases import Code
 
 NODE_FLAGS = '--state-machine', f'{stages.__name__}:Pipeline'
 

@@ -19,12 +19,12 @@ from consensual.raft import Node, communication
 from consensual.raft.errors import NoLeader, OutcomeUnknown
 from consensual.testing.free_ports import free_url
 from tests.support.cluster import Network
+from tests.support.http.serving import Open
 from tests.support.ledger import Ledger
 from tests.support.servers import stop_accepting
 from tests.support.storages import FaultyStorage
 from tests.support.tasks import running_tasks
 from tests.support.waiting import until
-from tests.unit.http.serving import Open
 
 HEARTBEAT = 0.05
 """In seconds."""

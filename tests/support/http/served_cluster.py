@@ -15,7 +15,7 @@ from consensual.http.client.server import ClientServer
 from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
-from tests.unit.http.serving import Open
+from tests.support.http.serving import Open
 
 Output = pytest.CaptureFixture[str]
 

@@ -1,0 +1,1 @@
+"""Serves etcd's API, and connects to it."""

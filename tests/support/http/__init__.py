@@ -1,0 +1,1 @@
+"""Serves nodes on loopback sockets, and connects to them."""

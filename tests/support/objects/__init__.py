@@ -1,0 +1,1 @@
+"""Replicated objects, and the ways in which tests run them."""

@@ -1,0 +1,1 @@
+"""A pipeline of three queues, and its processes."""

@@ -1,0 +1,1 @@
+"""The files of `SQLiteStorage`, and programs that use them."""
