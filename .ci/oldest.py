@@ -21,15 +21,15 @@ TOOLS = (
 )
 STEPS = {
     'requirements.txt': (
-        'tests/unit/raft/node/test_construction.py',
-        'tests/unit/raft/node/test_parameters.py',
+        'tests/unit/raft/node/lifecycle/test_construction.py',
+        'tests/unit/raft/node/commands/test_parameters.py',
     ),
     'setup.py': (
         'tests/integration/http',
         'tests/unit/etcd/json_api',
         'tests/unit/http',
         'tests/unit/etcd/test_grpc_port.py',
-        'tests/unit/cli/test_demo_live.py',
+        'tests/unit/cli/demo/test_demo_live.py',
         'tests/unit/storage',  # in `.ci/run`, the other steps have a newer SQLite
     ),
     'docs/guides/types.md': (

@@ -8,10 +8,10 @@ HANDSHAKE, ACCESS_FILE, REST = (
     '../http/rest/routes.py',
 )
 PUBLIC = '../_net/access.py'
-SHORT_WAY, SHORT_WAY_TESTS = '../_net/fast_path.py', 'tests/unit/http/test_fast_path.py'
+SHORT_WAY, SHORT_WAY_TESTS = '../_net/fast_path.py', 'tests/unit/http/rest/test_fast_path.py'
 HANDSHAKE_TESTS, ACCESS_TESTS = (
-    'tests/unit/http/test_handshake.py',
-    'tests/unit/http/test_access.py',
+    'tests/unit/http/peer/test_handshake.py',
+    'tests/unit/http/access/test_access.py',
 )
 
 ACCESS = (
@@ -97,7 +97,7 @@ ACCESS = (
         'an empty request does not detach a member of a cluster',
         0,
         killed_by=(
-            'tests/unit/http/test_rest.py',
+            'tests/unit/http/rest/test_rest.py',
             'test_member_does_not_leave_its_cluster_by_an_empty_request',
         ),
     ),
@@ -110,7 +110,7 @@ ACCESS = (
         ),
         'the data of the web page need a login',
         0,
-        killed_by=('tests/unit/http/test_dashboard.py', 'test_data_need_a_login'),
+        killed_by=('tests/unit/http/dashboard/test_dashboard.py', 'test_data_need_a_login'),
     ),
     Mutant(
         'pages_at_other_ports_can_read_the_data',
@@ -121,7 +121,10 @@ ACCESS = (
         ),
         'only the web page of the node itself can read its data',
         0,
-        killed_by=('tests/unit/http/test_dashboard.py', 'test_other_sites_cannot_read_the_data'),
+        killed_by=(
+            'tests/unit/http/dashboard/test_dashboard.py',
+            'test_other_sites_cannot_read_the_data',
+        ),
     ),
     Mutant(
         'file_of_the_page_authorises_a_connection',
@@ -129,7 +132,7 @@ ACCESS = (
         'a connection is authorised only by a request that needs a token',
         0,
         killed_by=(
-            'tests/unit/http/test_dashboard.py',
+            'tests/unit/http/dashboard/test_dashboard.py',
             'test_reading_the_files_does_not_authorise_a_connection',
         ),
     ),

@@ -29,7 +29,7 @@ BACKED_UP = (
         'a backup has every command that was completed before (docs/design.md §4)',
         0,
         killed_by=(
-            'tests/unit/http/test_backups.py',
+            'tests/unit/http/rest/test_backups.py',
             'test_backup_of_a_follower_has_every_completed_command',
         ),
     ),

@@ -3,7 +3,7 @@
 from tests.integration.mutants.mutant import Edit, Mutant
 
 DISPATCHER, WATCHES = '../http/client/dispatcher.py', '../machines/kv/watches.py'
-TESTS = 'tests/unit/handles/test_cancelled_watches.py'
+TESTS = 'tests/unit/handles/waiting/test_cancelled_watches.py'
 
 
 def _tested(name: str, edit: Edit, test: str) -> Mutant:

@@ -50,7 +50,7 @@ PROMPT = (
         "a follower's query takes one round trip (design §4)",
         0,
         killed_by=(
-            'tests/unit/raft/node/test_reads.py',
+            'tests/unit/raft/node/reads/test_reads.py',
             'test_query_on_a_follower_of_three_voters_takes_one_round_trip',
         ),
     ),

@@ -4,7 +4,10 @@ from tests.integration.mutants.mutant import Edit, Mutant
 
 FOUNDING, LEARNERS, MEMBERSHIP = 'core/bootstrap.py', 'core/learners.py', 'core/membership.py'
 DEPARTURE = 'core/departure.py'
-TEST, NODE_TEST = 'tests/unit/raft/core/test_bootstrap.py', 'tests/unit/raft/node/test_bootstrap.py'
+TEST, NODE_TEST = (
+    'tests/unit/raft/core/test_bootstrap.py',
+    'tests/unit/raft/node/membership/test_bootstrap.py',
+)
 
 FOUNDED = (
     Mutant(
@@ -171,7 +174,7 @@ FOUNDED = (
         'a cluster forms only from the expected number of peers (docs/design.md §4)',
         0,
         killed_by=(
-            'tests/unit/raft/node/test_changing_hosts.py',
+            'tests/unit/raft/node/membership/test_changing_hosts.py',
             'test_cluster_forms_once_the_lookup_has_the_expected_number',
         ),
     ),
@@ -185,7 +188,7 @@ FOUNDED = (
         'a silent voter is removed only if the expected number remains (docs/design.md §4)',
         0,
         killed_by=(
-            'tests/unit/raft/node/test_changing_hosts.py',
+            'tests/unit/raft/node/membership/test_changing_hosts.py',
             'test_silent_voter_is_removed_only_if_the_expected_number_remains',
         ),
     ),
@@ -195,7 +198,7 @@ FOUNDED = (
         "no cluster forms beside a peer's data (docs/design.md §4)",
         0,
         killed_by=(
-            'tests/unit/objects/test_peer_files.py',
+            'tests/unit/objects/cluster/test_peer_files.py',
             'test_nodes_with_each_others_addresses_wait_and_say_why',
         ),
     ),

@@ -7,7 +7,7 @@ COMMAND_REQUESTS, LEADER_TRACKER, PORT = (
     '../http/client/leader_tracker.py',
     '../_net/listener.py',
 )
-WAITING_TESTS = 'tests/unit/raft/node/test_waiting_commands.py'
+WAITING_TESTS = 'tests/unit/raft/node/overload/test_waiting_commands.py'
 
 LIMITS = (
     Mutant(
@@ -55,7 +55,7 @@ LIMITS = (
         'connections without an authorised request cannot use up the file descriptors',
         0,
         killed_by=(
-            'tests/unit/http/test_port.py',
+            'tests/unit/http/connections/test_port.py',
             'test_oldest_connection_without_an_authorised_request_is_closed',
         ),
     ),

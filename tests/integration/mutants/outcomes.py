@@ -7,8 +7,8 @@ LEADER_REQUESTS, MEMBERSHIP_REQUESTS, COMMAND_REQUESTS = (
     'driver/requests/membership.py',
     'driver/requests/commands.py',
 )
-TEST = 'tests/unit/raft/node/test_outcomes.py'
-SESSIONS_TEST = 'tests/unit/raft/node/test_evicted_sessions.py'
+TEST = 'tests/unit/raft/node/commands/test_outcomes.py'
+SESSIONS_TEST = 'tests/unit/raft/node/sessions/test_evicted_sessions.py'
 
 OUTCOMES = (
     Mutant(
@@ -77,7 +77,7 @@ OUTCOMES = (
         'a reset erases the state machine (docs/design.md §2)',
         0,
         killed_by=(
-            'tests/unit/raft/node/test_detach.py',
+            'tests/unit/raft/node/membership/test_detach.py',
             'test_detach_of_a_detached_node_resets_it',
         ),
     ),

@@ -4,7 +4,7 @@ from tests.integration.mutants.mutant import Edit, Mutant
 
 RESULTS, SESSIONS = 'driver/background/results.py', 'core/sessions.py'
 STORE = '../machines/kv/store.py'
-MASS_EXPIRY = 'tests/unit/machines/test_mass_expiry.py'
+MASS_EXPIRY = 'tests/unit/machines/kv/test_mass_expiry.py'
 
 RETAINED = (
     Mutant(
@@ -24,7 +24,7 @@ RETAINED = (
         'a log of an earlier release leads to the same state',
         0,
         killed_by=(
-            'tests/unit/machines/test_release_1.py',
+            'tests/unit/machines/kv/test_release_1.py',
             'test_log_of_release_1_leads_to_the_same_state',
         ),
     ),
@@ -34,7 +34,7 @@ RETAINED = (
         'the results that all nodes keep for retries have a limit in total',
         0,
         killed_by=(
-            'tests/unit/raft/node/test_retained_results.py',
+            'tests/unit/raft/node/sessions/test_retained_results.py',
             'test_results_of_clients_that_have_left_are_limited_in_total',
         ),
     ),
@@ -58,7 +58,7 @@ RETAINED = (
         'a leader gives a node of release 2 no cause to apply a command twice',
         0,
         killed_by=(
-            'tests/unit/raft/node/test_overtaken_commands.py',
+            'tests/unit/raft/node/sessions/test_overtaken_commands.py',
             'test_no_command_is_overtaken_while_protocol_2_is_active',
         ),
     ),

@@ -99,7 +99,7 @@ SERVICES = (
         'a command gets a new number only if the old one cannot be applied (thesis §6.3)',
         100,
         killed_by=(
-            'tests/unit/raft/node/test_overtaken_commands.py',
+            'tests/unit/raft/node/sessions/test_overtaken_commands.py',
             'test_overtaken_command_and_a_later_one_are_applied_once',
         ),
         has_stress=True,
@@ -129,7 +129,7 @@ SERVICES = (
         'a command is applied once, also when its session is evicted (thesis §6.3)',
         200,
         killed_by=(
-            'tests/unit/raft/node/test_evicted_sessions.py',
+            'tests/unit/raft/node/sessions/test_evicted_sessions.py',
             'test_outcome_is_unknown_if_a_snapshot_may_contain_the_command',
         ),
         has_stress=True,

@@ -67,7 +67,7 @@ COMPACTED = (
         'client sessions are part of a snapshot (thesis §6.3)',
         200,
         killed_by=(
-            'tests/unit/raft/node/test_snapshot_transfers.py',
+            'tests/unit/raft/node/snapshots/test_snapshot_transfers.py',
             'test_sessions_survive_a_restart_of_the_whole_cluster',
         ),
     ),

@@ -1,4 +1,4 @@
-"""The application of `test_queue_story`: `python -m tests.system.browser.post ROLE PORT URL…`.
+"""For `test_queue_dashboard`: `python -m tests.system.browser.post ROLE PORT URL…`.
 
 All roles but 'worker' also run with 4b12062a. PORT is that of the mail server.
 """

@@ -20,7 +20,7 @@ from consensual.collections import Barrier, Group, Queue, Semaphore
 from consensual.raft.calls.waiting import Conditions
 from consensual.raft.errors import NoLeader
 from tests.support.objects.workers import one_node, working
-from tests.unit.collections.sites import QUOTA, Site, serving
+from tests.unit.collections.queue.sites import QUOTA, Site, serving
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime]
 

@@ -1,0 +1,1 @@
+"""Forked processes, of the application and of a capture."""

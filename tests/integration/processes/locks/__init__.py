@@ -1,0 +1,1 @@
+"""Locks and exclusive jobs across processes."""

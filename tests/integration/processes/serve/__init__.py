@@ -1,0 +1,1 @@
+"""`consensual serve` as a process."""

@@ -1,0 +1,1 @@
+"""Processes with different releases or schemas."""

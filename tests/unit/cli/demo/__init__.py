@@ -1,0 +1,1 @@
+"""`consensual demo`."""

@@ -1,0 +1,1 @@
+"""`consensual storage` and `consensual state`, which read files."""

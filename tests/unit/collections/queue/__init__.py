@@ -1,0 +1,1 @@
+"""`Queue`, its jobs and its workers."""

@@ -1,0 +1,1 @@
+"""Locks, leases and exclusive jobs, as their holders see them."""

@@ -1,0 +1,1 @@
+"""Watches, and calls that wait for a condition."""

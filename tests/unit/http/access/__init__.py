@@ -1,0 +1,1 @@
+"""Tokens, TLS, and requests that have neither."""

@@ -1,0 +1,1 @@
+"""`Client`, and the side of the node that serves it."""

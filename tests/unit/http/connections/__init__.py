@@ -1,0 +1,1 @@
+"""Ports and connections: their limits, their errors, and how they close."""

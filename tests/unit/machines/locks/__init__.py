@@ -1,0 +1,1 @@
+"""The state machine `Lock`. For its callers, see `tests.unit.handles.locks`."""

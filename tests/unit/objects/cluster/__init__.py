@@ -1,0 +1,1 @@
+"""`Cluster` and `BlockingCluster`: starting, operating and stopping them."""

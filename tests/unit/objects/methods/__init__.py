@@ -1,0 +1,1 @@
+"""Calls of commands and queries."""

@@ -1,0 +1,1 @@
+"""The limit for the size of an object."""

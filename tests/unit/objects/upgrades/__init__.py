@@ -1,0 +1,1 @@
+"""Schema changes: another version of the object's class."""

@@ -1,0 +1,1 @@
+"""Commands, from the call to its outcome."""

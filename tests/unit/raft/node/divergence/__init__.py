@@ -1,0 +1,1 @@
+"""How nodes notice that their states differ."""

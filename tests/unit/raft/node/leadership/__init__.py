@@ -1,0 +1,1 @@
+"""Elections, and the ways in which a leader hands over."""

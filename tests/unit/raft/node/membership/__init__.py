@@ -1,0 +1,1 @@
+"""How clusters form, and how their members change."""

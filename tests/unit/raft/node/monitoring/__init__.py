@@ -1,0 +1,1 @@
+"""What a node reports: its status, metrics and problems."""

@@ -1,0 +1,1 @@
+"""Admission, and the bounds of a node's memory."""

@@ -1,0 +1,1 @@
+"""The user's functions that apply commands."""

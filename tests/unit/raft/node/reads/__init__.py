@@ -1,0 +1,1 @@
+"""Queries, watches and conditions."""

@@ -1,0 +1,1 @@
+"""Each command is applied once (thesis §6.3)."""

@@ -1,0 +1,1 @@
+"""`Simulation`, with its clock, disks, network, processes and clients."""
