@@ -1,4 +1,4 @@
-"""`Cluster`: real nodes in memory, with a network that a test can make fail.
+"""`NodeCluster`: real nodes in memory, with a network that a test can make fail.
 
 It uses the public API only. In a test with a `looptime` mark, seconds pass in virtual time.
 """
@@ -265,7 +265,7 @@ class Undescribed:
         """There is no state."""
 
 
-class Cluster:
+class NodeCluster:
     """Cluster of real nodes; `async with` starts and stops them.
 
     names: the one-letter names of the members.
@@ -442,7 +442,7 @@ def _leaders_in(group: dict[str, Node]) -> list[Node]:
     ]
 
 
-async def join(cluster: Cluster, names: str) -> None:
+async def join(cluster: NodeCluster, names: str) -> None:
     """Let the first of these nodes start a cluster, and attach the others to it."""
     # `solo` and `attach_nodes` return None, or the reason why they failed.
     assert await cluster[names[0]].solo() is None

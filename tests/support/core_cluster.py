@@ -1,4 +1,4 @@
-"""`Cluster`: several Raft cores with a network between them. For a single core see `core`.
+"""`CoreCluster`: several Raft cores with a network between them. For a single core see `core`.
 
 An incarnation is the id of a node's data. Here, the first one of node a is 'a1'. If the node loses
 its data, it comes back with a new one, such as 'a2'.
@@ -18,7 +18,7 @@ from tests.support.core import Clock, Core
 from tests.support.core_values import ELECTION_TIMEOUT, SETTINGS, stored
 
 
-class Cluster:
+class CoreCluster:
     """Cores with a network whose links can be cut.
 
     If the link from a sender to a receiver is cut, requests are lost. If the opposite link is cut,

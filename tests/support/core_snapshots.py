@@ -24,7 +24,7 @@ from consensual.raft.core.messages import (
 from consensual.raft.core.state import Settings
 from consensual.storage.memory import StoredState
 from tests.support.core import Core
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
@@ -298,7 +298,7 @@ def make_leader_send_snapshot(core: SnapshotCore, id_: str) -> None:
     raise AssertionError(f'the leader sends no snapshot to {id_}')
 
 
-class SnapshotCluster(Cluster):
+class SnapshotCluster(CoreCluster):
     """Cluster of cores with state machines, whose network can lose, reorder and repeat requests.
 
     select_requests: called with the requests that a core sends at one time; returns those to

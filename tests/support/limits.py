@@ -1,4 +1,4 @@
-"""The internal limits of the nodes of a `Cluster`."""
+"""The internal limits of the nodes of a `NodeCluster`."""
 
 import pytest
 
@@ -10,5 +10,5 @@ RESULT_LIMIT = SETTINGS.result_limit
 
 
 def set_limits(monkeypatch: pytest.MonkeyPatch, **limits: int) -> None:
-    """Let the nodes that a `Cluster` creates in this test have these fields in their `Settings`."""
+    """Let the nodes of each `NodeCluster` in this test have these fields in their `Settings`."""
     monkeypatch.setattr('tests.support.cluster.Node', with_limits(limits))

@@ -11,8 +11,8 @@ import pytest_asyncio
 
 from tests.support.processes import rights
 from tests.support.processes.cluster import (
-    Cluster,
     Process,
+    ProcessCluster,
     free_urls,
     started_cluster,
     wait_until,
@@ -66,7 +66,7 @@ def fill(folder: Path) -> Path:
 
 
 @pytest_asyncio.fixture(params=[3, pytest.param(5, marks=pytest.mark.long)])
-async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[ProcessCluster]:
     processes = [Process(url, tmp_path / f'{url.port}') for url in free_urls(request.param)]
     with ExitStack() as disks:
         for process in processes:
@@ -78,7 +78,7 @@ async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
 @pytest.mark.more
 @pytest.mark.parametrize('role', ['leader', 'follower'])
 async def test_node_with_a_full_disk_stops_and_the_others_continue(
-    cluster: Cluster, role: str
+    cluster: ProcessCluster, role: str
 ) -> None:
     async with running_load(cluster.client) as load:
         await load.wait_for(OPERATIONS // 4)

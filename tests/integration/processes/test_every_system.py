@@ -13,8 +13,8 @@ import pytest
 from consensual.cli.rest_client import MISUSED, UNAVAILABLE, RestClient
 from tests.support.pages import ROOT
 from tests.support.processes.cluster import (
-    Cluster,
     Process,
+    ProcessCluster,
     free_urls,
     local_cluster,
     wait_until,
@@ -70,7 +70,7 @@ async def kv(process: Process, *arguments: str, encoding: str = '') -> tuple[int
 async def wait_until_ready(process: Process) -> None:
     """Wait until the node is ready for requests."""
     async with RestClient([process.url]) as client:
-        await wait_until(lambda: Cluster([process], client).is_ready(process))
+        await wait_until(lambda: ProcessCluster([process], client).is_ready(process))
 
 
 async def test_value_survives_a_killed_leader_a_backup_and_a_restore(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from consensual.http import Client
-from tests.support.processes.cluster import Cluster, Process, local_cluster, wait_until
+from tests.support.processes.cluster import Process, ProcessCluster, local_cluster, wait_until
 from tests.support.processes.load import running_load
 
 pytestmark = pytest.mark.asyncio
@@ -32,7 +32,7 @@ OPERATIONS = 40
 
 
 @pytest_asyncio.fixture(params=[3, pytest.param(5, marks=pytest.mark.long)])
-async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Cluster]:
+async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[ProcessCluster]:
     async with (
         asyncio.timeout(TIMEOUT * request.param),
         local_cluster(request.param, tmp_path) as started,
@@ -40,12 +40,12 @@ async def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         yield started
 
 
-def others(cluster: Cluster, process: Process) -> list[Process]:
+def others(cluster: ProcessCluster, process: Process) -> list[Process]:
     return [other for other in cluster.processes if other is not process]
 
 
 @pytest.mark.more
-async def test_killed_leader_is_replaced_and_rejoins(cluster: Cluster) -> None:
+async def test_killed_leader_is_replaced_and_rejoins(cluster: ProcessCluster) -> None:
     async with running_load(cluster.client) as load:
         await load.wait_for(OPERATIONS)
         leader = await cluster.leader()
@@ -58,7 +58,7 @@ async def test_killed_leader_is_replaced_and_rejoins(cluster: Cluster) -> None:
 
 
 @pytest.mark.more
-async def test_killed_follower_causes_no_election(cluster: Cluster) -> None:
+async def test_killed_follower_causes_no_election(cluster: ProcessCluster) -> None:
     async with running_load(cluster.client) as load:
         await load.wait_for(OPERATIONS)
         leader = await cluster.leader()
@@ -73,7 +73,7 @@ async def test_killed_follower_causes_no_election(cluster: Cluster) -> None:
 
 
 async def test_killed_cluster_keeps_all_acknowledged_commands(
-    cluster: Cluster,
+    cluster: ProcessCluster,
 ) -> None:
     async with running_load(cluster.client) as load:
         await load.wait_for(OPERATIONS)
@@ -84,7 +84,7 @@ async def test_killed_cluster_keeps_all_acknowledged_commands(
 
 
 @pytest.mark.more
-async def test_suspended_leader_is_replaced(cluster: Cluster) -> None:
+async def test_suspended_leader_is_replaced(cluster: ProcessCluster) -> None:
     async with running_load(cluster.client) as load:
         await load.wait_for(OPERATIONS)
         leader = await cluster.leader()
@@ -102,7 +102,7 @@ async def test_suspended_leader_is_replaced(cluster: Cluster) -> None:
 
 @pytest.mark.more
 async def test_rolling_restart_loses_no_command(
-    cluster: Cluster,
+    cluster: ProcessCluster,
 ) -> None:
     async with running_load(cluster.client, clients=12, timeout=DEFAULT_TIMEOUT) as load:
         for process in cluster.processes:
@@ -116,7 +116,7 @@ async def test_rolling_restart_loses_no_command(
 
 
 @pytest.mark.more
-async def test_follower_that_lost_its_data_is_readmitted(cluster: Cluster) -> None:
+async def test_follower_that_lost_its_data_is_readmitted(cluster: ProcessCluster) -> None:
     async with running_load(cluster.client) as load:
         await load.wait_for(OPERATIONS)
         leader = await cluster.leader()
@@ -130,7 +130,7 @@ async def test_follower_that_lost_its_data_is_readmitted(cluster: Cluster) -> No
 
 
 @pytest.mark.more
-async def test_no_client_call_fails_when_the_leader_is_terminated(cluster: Cluster) -> None:
+async def test_no_client_call_fails_when_the_leader_is_terminated(cluster: ProcessCluster) -> None:
     leader = await cluster.leader()
     done, is_over = 0, asyncio.Event()
     changed = asyncio.Condition()

@@ -13,13 +13,13 @@ from consensual._net.access import Access
 from consensual.etcd import EtcdApi
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.http.serving import Client, Open
 
 A, B = 'YQ==', 'Yg=='
 
 
-class Stores(Cluster):
+class Stores(NodeCluster):
     """A cluster whose nodes have a `KeyValueStore` each."""
 
     def make(self, name: str, **options: Any) -> Node:

@@ -1,4 +1,4 @@
-"""`Process` and `Cluster`: nodes that `consensual serve` runs, each in a process of its own.
+"""`Process` and `ProcessCluster`: nodes that `consensual serve` runs, each in its own process.
 
 When a test ends, all its processes are killed.
 """
@@ -62,7 +62,7 @@ class Process(Program):
         shutil.rmtree(self.folder)
 
 
-class Cluster:
+class ProcessCluster:
     """Nodes that are members of one cluster.
 
     processes: the nodes.
@@ -74,7 +74,7 @@ class Cluster:
         self.client = client
 
     def __repr__(self) -> str:
-        return f'Cluster({self.processes})'
+        return f'ProcessCluster({self.processes})'
 
     async def status(self, process: Process) -> dict[str, Any]:
         """Return the status of a node. Raises `RequestError`."""
@@ -140,7 +140,7 @@ def free_urls(size: int) -> list[URL]:
     return [free_url() for _ in range(size)]
 
 
-def local_cluster(size: int, folder: Path) -> AbstractAsyncContextManager[Cluster]:
+def local_cluster(size: int, folder: Path) -> AbstractAsyncContextManager[ProcessCluster]:
     """Start a cluster on the loopback interface; yield it."""
     return started_cluster(
         [Process(url, folder / f'{number}') for number, url in enumerate(free_urls(size), start=1)]
@@ -150,14 +150,14 @@ def local_cluster(size: int, folder: Path) -> AbstractAsyncContextManager[Cluste
 @asynccontextmanager
 async def started_cluster(
     processes: Sequence[Process], token: str | None = None
-) -> AsyncIterator[Cluster]:
+) -> AsyncIterator[ProcessCluster]:
     """Start these nodes; yield their cluster. The first node creates it, and the others join.
 
     token: the token of the cluster's client, if the nodes require one.
     """
     first, *others = processes
     async with RestClient([process.url for process in processes], token=token) as client:
-        cluster = Cluster(processes, client)
+        cluster = ProcessCluster(processes, client)
         async with killed_at_the_end(*processes, timeout=None):
             await asyncio.gather(
                 first.start('--solo'), *(other.start('--join', first.url) for other in others)

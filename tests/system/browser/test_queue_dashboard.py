@@ -15,8 +15,8 @@ from consensual.testing.free_ports import free_url
 from tests.support.browser import NEEDS_BROWSER
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
 from tests.support.processes.cluster import (
-    Cluster,
     Process,
+    ProcessCluster,
     free_urls,
     started_cluster,
     wait_until,
@@ -72,7 +72,7 @@ class MailServer:
         await wait_until(lambda: len(self.waiting) == CONCURRENCY)
 
 
-async def upgrade(cluster: Cluster, server: MailServer, old_worker: Program) -> None:
+async def upgrade(cluster: ProcessCluster, server: MailServer, old_worker: Program) -> None:
     """Old and new workers go on after each step."""
 
     async def serve_both() -> None:

@@ -23,8 +23,8 @@ from msgspec import Struct, field
 
 from consensual.cli.rest_client import RequestError
 from tests.support.processes.cluster import (
-    Cluster,
     Process,
+    ProcessCluster,
     free_urls,
     started_cluster,
     wait_until,
@@ -200,7 +200,7 @@ async def damage_repeatedly(
 
 
 async def _damage_one(
-    cluster: Cluster, random: Random, kinds: Sequence[str], wait_for: Any
+    cluster: ProcessCluster, random: Random, kinds: Sequence[str], wait_for: Any
 ) -> Round:
     leader = await cluster.leader()
     process = random.choice([each for each in cluster.processes if each is not leader])
@@ -220,7 +220,7 @@ async def _damage_one(
     return damaged
 
 
-async def _start(cluster: Cluster, process: Process, leader: Process) -> str:
+async def _start(cluster: ProcessCluster, process: Process, leader: Process) -> str:
     """Start a node; return its `Round.outcome`, or 'stuck' if it does not catch up."""
     process.log.clear()
     await process.start()
@@ -271,7 +271,7 @@ async def _follow(advice: str, process: Process, other: Process) -> None:
 
 @asynccontextmanager
 async def running_commands(
-    cluster: Cluster, judge: Judge, numbers: 'count[int]', random: Random
+    cluster: ProcessCluster, judge: Judge, numbers: 'count[int]', random: Random
 ) -> AsyncIterator[Any]:
     """Submit commands during the block.
 

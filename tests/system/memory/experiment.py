@@ -21,8 +21,8 @@ from consensual.etcd.grpc.messages import class_of
 from consensual.raft.errors import ConsensualError, Overloaded, ProcessorFailed
 from tests.support.etcd.grpc_connection import OPTIONS
 from tests.support.processes.cluster import (
-    Cluster,
     Process,
+    ProcessCluster,
     free_urls,
     started_cluster,
     wait_until,
@@ -123,7 +123,9 @@ async def fill(client: Client, value: str) -> int:
     return quota
 
 
-async def rush(cluster: Cluster, routes: Sequence[str], value: str, seconds: float) -> Counter[str]:
+async def rush(
+    cluster: ProcessCluster, routes: Sequence[str], value: str, seconds: float
+) -> Counter[str]:
     """Write by one connection for each item of `routes`, and take a snapshot. Count outcomes."""
     url, outcomes = (await cluster.leader()).url, Counter[str]()
     requests = {it: [request_for(it, key, value) for key in KEYS] for it in {*routes}}

@@ -16,8 +16,8 @@ from consensual.cli.rest_client import RequestError, RestClient
 from consensual.http import Client
 from consensual.raft import ConsensualError
 from tests.support.processes.cluster import (
-    Cluster,
     Process,
+    ProcessCluster,
     free_urls,
     started_cluster,
     wait_until,
@@ -46,7 +46,7 @@ NOISE = 0.02, 0.01, 0.02
 class Hosts:
     """A cluster in which each node is on another host. The clients can reach all hosts."""
 
-    def __init__(self, cluster: Cluster, network: namespaces.Network) -> None:
+    def __init__(self, cluster: ProcessCluster, network: namespaces.Network) -> None:
         self.cluster = cluster
         self.network = network
 
@@ -178,7 +178,7 @@ def relayed_processes(
 @asynccontextmanager
 async def relayed_cluster(
     size: int, folder: Path, delays: tuple[float, float]
-) -> AsyncIterator[tuple[Cluster, list[Relay]]]:
+) -> AsyncIterator[tuple[ProcessCluster, list[Relay]]]:
     """Start a cluster with a relay before each node. See `Relay` for `delays`."""
     processes, relays = relayed_processes(size, folder, delays)
     async with (

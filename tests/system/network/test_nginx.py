@@ -6,7 +6,7 @@ import pytest
 from aiohttp import ClientSession, CookieJar
 from grpc import StatusCode, aio
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.etcd.grpc_connection import OPTIONS, GrpcClient
 from tests.support.etcd.served import served_store
 from tests.support.http.serving import Guarded, served
@@ -31,7 +31,7 @@ async def test_dashboard_logs_in_but_other_sites_do_not(
     lines: str, headers: dict[str, str], tmp_path: Path
 ) -> None:
     async with (
-        Cluster('a') as cluster,
+        NodeCluster('a') as cluster,
         served(cluster['a'], access=Guarded()) as node,
         proxy(tmp_path, [node.port], f'proxy_pass http://node; {lines}') as url,
         ClientSession(url, cookie_jar=CookieJar(unsafe=True)) as browser,

@@ -8,7 +8,7 @@ from time import monotonic
 import pytest
 import pytest_asyncio
 
-from tests.support.processes.cluster import Cluster, Process, started_cluster, wait_until
+from tests.support.processes.cluster import Process, ProcessCluster, started_cluster, wait_until
 from tests.system.network import namespaces
 
 pytestmark = [
@@ -27,7 +27,7 @@ PARTS = 20
 class Hosts:
     """A cluster in which each node is on another host."""
 
-    def __init__(self, cluster: Cluster, network: namespaces.Network) -> None:
+    def __init__(self, cluster: ProcessCluster, network: namespaces.Network) -> None:
         self.cluster = cluster
         self.network = network
 

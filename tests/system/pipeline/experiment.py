@@ -14,7 +14,7 @@ from consensual import Client
 from consensual.raft.errors import ClusterError, OutcomeUnknown
 from tests.support.pipeline.processes import NODE_FLAGS, Worker, compare_states, count_unfinished
 from tests.support.pipeline.stages import KEEP, Page, Pipeline
-from tests.support.processes.cluster import Cluster, Process, free_urls, started_cluster
+from tests.support.processes.cluster import Process, ProcessCluster, free_urls, started_cluster
 from tests.support.processes.program import killed_at_the_end
 from tests.support.processes.releases import PRESENT
 from tests.system.memory.experiment import MEMORY, MIB, peak_of
@@ -36,7 +36,7 @@ class Experiment:
 
     def __init__(
         self,
-        cluster: Cluster,
+        cluster: ProcessCluster,
         workers: list[Worker],
         pipeline: Pipeline,
         report: Callable[[str], None],

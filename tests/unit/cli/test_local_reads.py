@@ -4,7 +4,7 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.http.served_cluster import Output, consensual
 from tests.support.http.serving import served
 
@@ -25,7 +25,7 @@ async def test_data_that_a_node_has_not_applied_are_not_reported_as_missing(
     An operator who looks for a survivor must not take it for an empty one.
     """
     storage = MemoryStorage()
-    async with Cluster('', election_timeout=5.0) as cluster:
+    async with NodeCluster('', election_timeout=5.0) as cluster:
         first = cluster.make('a', state_machine=KeyValueStore(), storage=storage)
         second = cluster.make('b', state_machine=KeyValueStore())
         assert await first.solo() is None

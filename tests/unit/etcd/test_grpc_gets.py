@@ -13,7 +13,7 @@ from consensual.etcd.grpc import GrpcServer
 from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind, Node
 from consensual.raft.errors import InvalidParameters
-from tests.support.cluster import Cluster, delay, delay_reply
+from tests.support.cluster import NodeCluster, delay, delay_reply
 from tests.support.etcd import frames as f
 from tests.support.etcd.frames import PUT, RANGE, Wire
 from tests.support.http.serving import Open
@@ -28,7 +28,7 @@ def _frames_take_no_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr('consensual.etcd.grpc.connection.perf_counter', lambda: 0.0)
 
 
-class ExtendedStores(Cluster):
+class ExtendedStores(NodeCluster):
     """Stores that refuse to read the key `hidden`, and take a second to read the key `slow`.
 
     reads: the keys of each transaction that a store has read.

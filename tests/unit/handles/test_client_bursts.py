@@ -14,7 +14,7 @@ from consensual.http.client.protocol import Execute, decode_answers, encode
 from consensual.http.client.server import ClientServer
 from consensual.raft import CommandHandler
 from consensual.testing import Simulation
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.objects.shelf import in_virtual_time
 from tests.unit.http.fake_transports import FakeTransport
 
@@ -37,7 +37,7 @@ class Bench:
 
         ends = []
         handler = CommandHandler(bool, validate=lambda text: self.admitted.append(int(text)))
-        async with Cluster('a', processors={'note': handler}) as cluster:
+        async with NodeCluster('a', processors={'note': handler}) as cluster:
             node = cluster['a']
             self.session = await node.client_sessions.open_session(5).future
             server = ClientServer(

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from consensual._host.logs import FOLDER, MESSAGE_LIMIT, TRACEBACK_LIMIT, SafeLogger
-from tests.support.cluster import Cluster, fail
+from tests.support.cluster import NodeCluster, fail
 from tests.support.marks import in_virtual_time
 
 FORGED = 'x\nINFO b leads\r\x1b[2J\x85\u2028'
@@ -121,7 +121,7 @@ async def test_lines_of_a_traceback_are_indented_and_limited(name: str) -> None:
     """Otherwise, the text of an exception could look like a record. A node may have any logger."""
     logger = logging.getLogger(name)
     with written_by(logger) as stream:
-        async with Cluster('ab', logger=logging.LoggerAdapter(logger, {})) as cluster:
+        async with NodeCluster('ab', logger=logging.LoggerAdapter(logger, {})) as cluster:
             cluster.network.add(fail(RuntimeError(FORGED + 'y' * 100_000)), sender='a')
             await cluster.until(lambda: 'RuntimeError' in stream.getvalue())
     written = stream.getvalue()

@@ -9,7 +9,7 @@ from consensual._host.takeover import TAKEOVER_TIMEOUT
 from consensual.raft import Node, communication
 from consensual.raft.errors import NodeStopped, StorageLocked
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = [*in_virtual_time, needs_virtual_time]
@@ -18,7 +18,7 @@ pytestmark = [*in_virtual_time, needs_virtual_time]
 async def test_node_starts_as_soon_as_its_files_are_free(caplog: pytest.LogCaptureFixture) -> None:
     """The log says at once what it waits for, and only once."""
     storage = MemoryStorage()
-    async with Cluster('', idle='a', storage=storage) as cluster:
+    async with NodeCluster('', idle='a', storage=storage) as cluster:
         assert await cluster['a'].solo() is None
         started = asyncio.create_task(cluster.make('b', storage=storage).start())
         await asyncio.sleep(TAKEOVER_TIMEOUT / 2)
@@ -33,7 +33,7 @@ async def test_node_starts_as_soon_as_its_files_are_free(caplog: pytest.LogCaptu
 
 async def test_node_gives_up_if_its_files_stay_in_use() -> None:
     storage = MemoryStorage()
-    async with Cluster('', idle='a', storage=storage) as cluster:
+    async with NodeCluster('', idle='a', storage=storage) as cluster:
         assert await cluster['a'].solo() is None
         began_at = asyncio.get_running_loop().time()
         with pytest.raises(StorageLocked):
@@ -45,7 +45,7 @@ async def test_node_gives_up_if_its_files_stay_in_use() -> None:
 
 async def test_stop_ends_the_wait_for_files_that_are_in_use() -> None:
     storage = MemoryStorage()
-    async with Cluster('a', storage=storage) as cluster:
+    async with NodeCluster('a', storage=storage) as cluster:
         call = asyncio.create_task(cluster.make('b', storage=storage).operations.solo())
         await asyncio.sleep(1)
         async with asyncio.timeout(0.5):
@@ -56,7 +56,7 @@ async def test_stop_ends_the_wait_for_files_that_are_in_use() -> None:
 
 async def test_cancelled_entry_does_not_take_the_files_later() -> None:
     storage = MemoryStorage()
-    async with Cluster('a', storage=storage) as cluster:
+    async with NodeCluster('a', storage=storage) as cluster:
         old = cluster['a']
         new = Node.from_url(old.url, sender=communication.Sender([], {}), storage=storage)
         with pytest.raises(TimeoutError):

@@ -14,8 +14,8 @@ from yarl import URL
 from consensual.cli.rest_client import RestClient
 from tests.support.http.raw_connections import tcp_connection_to
 from tests.support.processes.cluster import (
-    Cluster,
     Process,
+    ProcessCluster,
     free_urls,
     started_cluster,
     wait_until,
@@ -122,7 +122,7 @@ async def put(url: URL, value: int) -> None:
         await client.ask('POST', '/put', {'key': 'k', 'value': value})
 
 
-async def restart_a_follower(cluster: Cluster, leader: Process) -> None:
+async def restart_a_follower(cluster: ProcessCluster, leader: Process) -> None:
     """Kill a follower, start it, and wait until it has the same log as the leader."""
     follower = next(process for process in cluster.processes if process is not leader)
     await follower.kill()

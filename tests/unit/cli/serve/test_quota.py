@@ -21,7 +21,7 @@ from consensual.raft import Gauge, Problem
 from consensual.raft.driver import reports
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from consensual.raft.quota import INTERVAL, QuotaKeeper
-from tests.support.cluster import Cluster, join
+from tests.support.cluster import NodeCluster, join
 from tests.support.http.serving import Open
 from tests.support.objects.clusters import use_protocol
 
@@ -33,8 +33,8 @@ GIB = 1 << 30
 @asynccontextmanager
 async def stores(
     names: str, setting: int | None, history: Retention | None = None
-) -> AsyncIterator[Cluster]:
-    async with Cluster('', heartbeat=0.5) as cluster:
+) -> AsyncIterator[NodeCluster]:
+    async with NodeCluster('', heartbeat=0.5) as cluster:
         nodes = [cluster.make(name, state_machine=KeyValueStore()) for name in names]
         await join(cluster, names)
         keepers = [QuotaKeeper(node, StoreAdapter(node, setting, history)) for node in nodes]
@@ -47,7 +47,7 @@ async def stores(
             await asyncio.wait(tasks)
 
 
-async def until_limit(cluster: Cluster, limit: int) -> None:
+async def until_limit(cluster: NodeCluster, limit: int) -> None:
     def has_it() -> bool:
         return all(it.queries['quota'](None)['limit'] == limit for it in cluster.nodes.values())
 
@@ -173,7 +173,7 @@ async def test_size_has_decimal_and_binary_units() -> None:
 
 
 async def test_refused_writes_are_counted() -> None:
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         node = cluster.make('a', state_machine=(store := KeyValueStore()))
         await join(cluster, 'a')
         await node.operations.administer(SET_QUOTA, {'limit': 1000, 'is_automatic': False})

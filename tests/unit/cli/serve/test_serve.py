@@ -18,7 +18,7 @@ from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import keep_prepared
 from consensual.raft.regular_verification import verify_regularly
 from consensual.testing.free_ports import free_url
-from tests.support.cluster import Cluster, url_of
+from tests.support.cluster import NodeCluster, url_of
 from tests.support.http.served_cluster import nodes_served
 from tests.support.objects.stock import Stock
 from tests.support.waiting import until
@@ -37,7 +37,7 @@ def _frequent_reminders(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.more
 async def test_only_the_leader_verifies_regularly(caplog: pytest.LogCaptureFixture) -> None:
     """It goes on after a failed attempt."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         verifying = [
             asyncio.create_task(verify_regularly(node, 10.0)) for node in cluster.nodes.values()
         ]
@@ -58,7 +58,7 @@ async def test_detached_node_logs_reminders_until_it_joins_a_cluster(
 
     A node that is detached later logs that, too.
     """
-    async with Cluster('a', idle='b') as cluster:
+    async with NodeCluster('a', idle='b') as cluster:
         await cluster['b'].start()
         reminder_task = asyncio.create_task(remind_while_unavailable(cluster['b']))
         await asyncio.sleep(2.5 * REMINDER)
@@ -105,7 +105,7 @@ async def test_node_with_data_ignores_the_peers_of_a_restore(
     """It logs its reminders, even if it is not among these peers."""
     url, other = URL('http://127.0.0.1:1'), URL('http://127.0.0.1:2')
     config = Config(url, tmp_path, peers=(other,), restore=tmp_path / 'backup.db')
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         assert await cluster['a'].detach_nodes([url_of('b')]) is None
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(2 * REMINDER):
@@ -160,7 +160,7 @@ async def test_error_in_the_preparation_of_an_object_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """No caller waits for it. Here the node lacks the command that sets the initial state."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         with pytest.raises(TimeoutError):  # it goes on until the node stops
             await asyncio.wait_for(keep_prepared(cluster['a'], ObjectMachine(Stock())), 60)
     assert (

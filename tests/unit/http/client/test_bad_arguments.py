@@ -40,7 +40,9 @@ def raising(option, error):
     def fail(*_):
         raise error
 
-    return nodes.Cluster('a', processors={'bad': CommandHandler(str, **{option: fail}), 'ok': str})
+    return nodes.NodeCluster(
+        'a', processors={'bad': CommandHandler(str, **{option: fail}), 'ok': str}
+    )
 
 
 @pytest.mark.parametrize('error', ERRORS, ids=repr)

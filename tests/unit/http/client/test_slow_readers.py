@@ -15,7 +15,7 @@ from consensual._net.route_limits import TOTAL_LIMIT, RouteLimits
 from consensual.http.client.protocol import OpenSession, Result, Watch, decode_answers, encode
 from consensual.http.client.server import COMMAND_BACKLOG_LIMIT, UNSENT_LIMIT, ClientServer
 from consensual.machines import KeyValueStore
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.http.serving import Open
 from tests.support.waiting import until
 from tests.unit.http.fake_transports import FakeTransport
@@ -33,7 +33,7 @@ def text(size: int) -> str:
     return 'x' * size
 
 
-class Texts(Cluster):
+class Texts(NodeCluster):
     """Nodes with a command and a query `text`, which return the given number of characters."""
 
     def make(self, name: str, **options: Any) -> Any:

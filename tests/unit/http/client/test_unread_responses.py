@@ -22,7 +22,7 @@ from consensual.http.client.server import ClientServer
 from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import Overloaded
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.http.raw_connections import tcp_connection_to
 from tests.support.http.serving import Open
 from tests.support.waiting import until
@@ -117,7 +117,7 @@ class Machine(KeyValueStore):
 async def served_node() -> AsyncIterator[URL]:
     """Serve a node with `SIZE` bytes in its store; yield its URL."""
     unread, app = RouteLimits(LIMIT), web.Application()
-    async with asyncio.timeout(60), Cluster('a', state_machine=Machine()) as cluster:
+    async with asyncio.timeout(60), NodeCluster('a', state_machine=Machine()) as cluster:
         node = cluster['a']
         ClientServer(node, Open(), unread=unread).install(app)
         EtcdApi(node, Open(), unread=unread).install(app)

@@ -9,7 +9,7 @@ import pytest
 
 from consensual.http.dashboard.view import IDLE_TIME, INTERVAL, MAX_GAP
 from consensual.raft import MessageKind
-from tests.support.cluster import Cluster, cut, urls_of
+from tests.support.cluster import NodeCluster, cut, urls_of
 from tests.support.waiting import until
 from tests.unit.http.dashboard.dashboard_page import Page
 
@@ -20,9 +20,9 @@ pytestmark = [
 
 
 @asynccontextmanager
-async def viewed(names: str = 'abc', **options: Any) -> AsyncIterator[tuple[Cluster, Page]]:
+async def viewed(names: str = 'abc', **options: Any) -> AsyncIterator[tuple[NodeCluster, Page]]:
     """Yield a cluster, and the page of its node b, after all members have reported."""
-    async with Cluster(names, **options) as cluster:
+    async with NodeCluster(names, **options) as cluster:
         await cluster['a'].execute('look')
         page = Page(cluster['b'])
         try:
@@ -42,7 +42,7 @@ async def test_state_shows_every_member() -> None:
 
 
 async def test_first_picture_has_the_reports_of_healthy_members() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['a'].execute('look')
         page = Page(cluster['b'])
         for _ in range(2):
@@ -52,7 +52,7 @@ async def test_first_picture_has_the_reports_of_healthy_members() -> None:
 
 
 async def test_member_that_has_not_reported_has_no_figures() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off('c')
         page = Page(cluster['b'])
         (member,) = (each for each in page.read()['members'] if each['name'] == 'c')

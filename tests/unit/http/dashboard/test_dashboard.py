@@ -12,7 +12,7 @@ from consensual.http.dashboard import routes
 from consensual.http.dashboard.routes import load_page
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.http.serving import Client, Guarded, ask, served
 from tests.unit.http.listeners import listening
 
@@ -152,7 +152,7 @@ async def test_other_sites_cannot_read_the_data(headers: dict[str, str]) -> None
 
 
 async def test_state_machine_without_keys_has_none_on_the_page() -> None:
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
         state = (await ask(client, 'GET', '/page/state')).result
         assert (state['leader'], state['has_keys']) == ('a', False)
         assert (await ask(client, 'GET', '/page/keys')).status == 404

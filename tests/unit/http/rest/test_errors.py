@@ -16,7 +16,7 @@ from aiohttp.test_utils import make_mocked_request
 from consensual._net import messages
 from consensual._net.messages import json_errors
 from consensual.machines import KeyValueStore
-from tests.support.cluster import Cluster, hang, swallow_reply
+from tests.support.cluster import NodeCluster, hang, swallow_reply
 from tests.support.http.serving import ask, served
 from tests.unit.http.fuzz import raft_state_of
 
@@ -78,7 +78,7 @@ INVALID_REQUESTS: list[tuple[str, str, bytes]] = [
 
 
 async def test_invalid_request_is_400_and_changes_nothing() -> None:
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
         before = cluster['a'].status
         for method, path, body in INVALID_REQUESTS:
             answer = await ask(client, method, path, data=body)
@@ -94,7 +94,7 @@ async def test_too_large_body_is_413() -> None:
         for _ in range(2 * LIMIT // 1000):
             yield b'x' * 1000
 
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
         for data, status in (
             (io.BytesIO(b'"%b"' % (b'x' * LIMIT)), 413),
             (endless(), 413),
@@ -107,7 +107,7 @@ async def test_too_large_body_is_413() -> None:
 
 async def test_compressed_body_is_415() -> None:
     """A small compressed body could need a lot of memory when it is decompressed."""
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
         bomb = gzip.compress(b' ' * 2_000_000 + b'1')
         headers = {'Content-Encoding': 'gzip'}
         assert (await ask(client, 'POST', '/add', data=bomb, headers=headers)).status == 415
@@ -116,7 +116,7 @@ async def test_compressed_body_is_415() -> None:
 
 async def test_unknown_action_is_404() -> None:
     """The error lists the actions and queries that exist."""
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
         answer = await ask(client, 'POST', '/sub', 1)
         assert answer.status == 404
         assert "unknown action or query 'sub'" in str(answer.error)
@@ -126,20 +126,20 @@ async def test_unknown_action_is_404() -> None:
 
 async def test_exceptions_of_processors_and_queries_are_422() -> None:
     """A query with invalid parameters is 400. A command with them was applied, and failed: 422."""
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
         action = await ask(client, 'POST', '/fail', 7)
         assert action[:3] == (422, "processor 'fail' raised ValueError('no 7')", None)
         query = await ask(client, 'POST', '/broken', 7)
         assert query[:3] == (422, "query 'broken' raised ValueError('no 7')", None)
     machine = KeyValueStore()
-    async with Cluster('a', state_machine=machine) as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a', state_machine=machine) as cluster, served(cluster['a']) as client:
         assert (await ask(client, 'POST', '/get', {'kex': 1})).status == 400
         assert (await ask(client, 'POST', '/put', {'kex': 1})).status == 422
 
 
 async def test_command_with_a_lease_that_has_ended_is_410() -> None:
     processors = {'take': lambda lease, *, context: context.check_lease(lease)}
-    async with Cluster('a', processors=processors) as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a', processors=processors) as cluster, served(cluster['a']) as client:
         answer = await ask(client, 'POST', '/take', 7)
         assert answer.status == 410
         assert 'the lease 7 has ended' in str(answer.error)
@@ -149,7 +149,7 @@ async def test_result_that_is_not_json_is_500() -> None:
     """The error says that the call succeeded, so that the client does not repeat it."""
     processors = {'odd': lambda _: object(), 'complex': lambda _: 1j}
     async with (
-        Cluster('a', state_machine=None, processors=processors) as cluster,
+        NodeCluster('a', state_machine=None, processors=processors) as cluster,
         served(cluster['a']) as client,
     ):
         for name in processors:
@@ -161,7 +161,7 @@ async def test_result_that_is_not_json_is_500() -> None:
 @pytest.mark.more
 async def test_conflicting_membership_changes_are_409() -> None:
     """Here a request attaches a member, a node while another change is in progress, or a leader."""
-    async with Cluster('ab', idle='c') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('ab', idle='c') as cluster, served(cluster['a']) as client:
         assert (await ask(client, 'POST', '/', ['memory://b'])).status == 409
         fault = cluster.network.add(hang, receiver='c')
         first = asyncio.create_task(ask(client, 'POST', '/', ['memory://c']))
@@ -180,7 +180,7 @@ async def test_conflicting_membership_changes_are_409() -> None:
 
 async def test_request_for_another_cluster_is_421() -> None:
     """Every command and query to a detached node is 421, too."""
-    async with Cluster('a', idle='b') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a', idle='b') as cluster, served(cluster['a']) as client:
         own = cluster['a'].status.cluster_id
         for path, headers in (
             ('/add?cluster=other', {}),
@@ -199,7 +199,7 @@ async def test_request_for_another_cluster_is_421() -> None:
 @pytest.mark.more
 async def test_request_without_a_leader_is_503_with_retry_after() -> None:
     """The request was not done, so the client can safely repeat it."""
-    async with Cluster('abc') as cluster, served(cluster['b']) as client:
+    async with NodeCluster('abc') as cluster, served(cluster['b']) as client:
         cluster.network.cut_off(*'abc')
         await cluster.until(lambda: cluster['b'].status.leader is None)
         for method, path, body in (
@@ -220,7 +220,7 @@ async def test_request_without_a_leader_is_503_with_retry_after() -> None:
 @pytest.mark.more
 async def test_unknown_outcome_is_504() -> None:
     """The leader may have received the command, but its reply was lost."""
-    async with Cluster('ab') as cluster, served(cluster['b']) as client:
+    async with NodeCluster('ab') as cluster, served(cluster['b']) as client:
         await cluster['b'].execute('add', 0)  # opens the session that b uses for its commands
         cluster.network.add(swallow_reply, sender='b', receiver='a')
         cluster.network.add(hang, sender='a', receiver='b')
@@ -244,14 +244,17 @@ async def test_query_is_cancelled_after_its_timeout(monkeypatch: pytest.MonkeyPa
             finally:
                 is_cancelled.set()
 
-    async with Cluster('a', state_machine=SlowQuery()) as cluster, served(cluster['a']) as client:
+    async with (
+        NodeCluster('a', state_machine=SlowQuery()) as cluster,
+        served(cluster['a']) as client,
+    ):
         assert (await ask(client, 'POST', '/wait?timeout=0.05')).status == 504
         assert is_cancelled.is_set()
 
 
 async def test_stopped_node_is_503_but_healthy() -> None:
     """The node has not failed, and can be started again."""
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
         await cluster['a'].stop()
         for method, path in (
             ('POST', '/add'),

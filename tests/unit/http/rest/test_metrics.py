@@ -7,7 +7,7 @@ import pytest
 from consensual._net.histogram import BOUNDS, Histogram
 from consensual.machines import KeyValueStore
 from consensual.storage import SQLiteStorage
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.http.serving import ask, served
 from tests.support.waiting import until
 from tests.unit.http.rest.samples import samples_of
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.asyncio
 @pytest.mark.more
 async def test_metrics_of_a_leader() -> None:
     """The metrics show its role, its log, its peers, and how long commits and writes take."""
-    async with Cluster('abc') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('abc') as cluster, served(cluster['a']) as client:
         for value in range(10):
             await ask(client, 'POST', '/add', value)
         await cluster.until_equal()
@@ -48,7 +48,7 @@ async def test_metrics_of_a_leader() -> None:
 
 
 async def test_lag_of_a_peer_is_the_number_of_entries_that_it_lacks() -> None:
-    async with Cluster('abc') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('abc') as cluster, served(cluster['a']) as client:
         cluster.network.cut_off('c')
         for value in range(5):
             await ask(client, 'POST', '/add', value)
@@ -56,7 +56,7 @@ async def test_lag_of_a_peer_is_the_number_of_entries_that_it_lacks() -> None:
 
 
 async def test_node_counts_the_elections_in_which_it_was_a_candidate() -> None:
-    async with Cluster('abc') as cluster, served(cluster['b']) as client:
+    async with NodeCluster('abc') as cluster, served(cluster['b']) as client:
         assert (await samples_of(client))['consensual_elections_total', ''] == 0
         await cluster['a'].transfer_leadership(cluster['b'].url)
         assert (await samples_of(client))['consensual_elections_total', ''] == 1
@@ -67,7 +67,7 @@ async def test_writes_and_snapshots_are_measured(tmp_path: object) -> None:
     """This needs the clock of asyncio: that of uvloop has a resolution of one millisecond."""
     storage = SQLiteStorage(f'{tmp_path}/a.db')
     async with (
-        Cluster('a', state_machine=KeyValueStore(), storage=storage) as cluster,
+        NodeCluster('a', state_machine=KeyValueStore(), storage=storage) as cluster,
         served(cluster['a']) as client,
     ):
         await ask(client, 'POST', '/put', {'key': 'k', 'value': 'v' * 1000})
@@ -83,7 +83,7 @@ async def test_writes_and_snapshots_are_measured(tmp_path: object) -> None:
 @pytest.mark.more
 async def test_members_with_another_state_are_counted() -> None:
     """The count is 0 again after a later comparison, which another member may have made."""
-    async with Cluster('abc') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('abc') as cluster, served(cluster['a']) as client:
         cluster.ledgers['c'].entries.append('wrong')
         await cluster['a'].verify()
         assert (await samples_of(client))['consensual_differing_members', ''] == 1
@@ -97,7 +97,7 @@ async def test_each_application_of_a_node_has_its_own_counters() -> None:
 
     Each application counts all commands of the node while it runs.
     """
-    async with Cluster('a') as cluster, served(cluster['a']) as first:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as first:
         await ask(first, 'POST', '/add', 1)
         async with served(cluster['a']) as second:
             await ask(second, 'POST', '/add', 2)
@@ -109,7 +109,7 @@ async def test_metrics_without_prometheus_client_are_501(monkeypatch: pytest.Mon
     """The error names the package to install. All other routes work."""
     monkeypatch.setitem(sys.modules, 'prometheus_client', None)
     monkeypatch.delitem(sys.modules, 'consensual.http.rest.prometheus', raising=False)
-    async with Cluster('a') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
         answer = await ask(client, 'GET', '/metrics')
         assert answer.status == 501
         assert 'pip install prometheus-client' in str(answer.error)

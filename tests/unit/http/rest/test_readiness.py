@@ -6,7 +6,7 @@ import pytest
 
 from consensual.http.rest.routes import why_not_ready
 from consensual.raft.errors import ClusterForming
-from tests.support.cluster import ELECTION_TIMEOUT, Cluster, names_of, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT, NodeCluster, names_of, urls_of
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -14,7 +14,7 @@ pytestmark = in_virtual_time
 
 async def test_no_node_is_ready_while_its_cluster_forms() -> None:
     """The last node fails when all are voters, but before the cluster accepts commands."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         for name in 'abc':
             await cluster.make(name).start()
         async for status in cluster['a'].watch():

@@ -9,7 +9,7 @@ import pytest
 from consensual._net.messages import STATUSES, status_of
 from consensual.http.rest.routes import Rest
 from consensual.raft import errors
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.http.serving import Open, served
 
 REFERENCE = Path(__file__).parents[4] / 'docs' / 'reference'
@@ -31,7 +31,7 @@ def test_page_lists_the_status_of_each_error() -> None:
 @pytest.mark.asyncio
 async def test_page_lists_each_metric_and_each_route() -> None:
     """It lists no others. The routes of the dashboard are not public."""
-    async with Cluster('ab') as cluster, served(cluster['a']) as client:
+    async with NodeCluster('ab') as cluster, served(cluster['a']) as client:
         async with client.get('/metrics') as response:
             text = await response.text()
         metrics = set(re.findall(r'^# TYPE (consensual_\w+)', text, re.MULTILINE))

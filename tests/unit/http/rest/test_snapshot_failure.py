@@ -7,7 +7,7 @@ import pytest
 from consensual.cli.status import table
 from consensual.http.dashboard.view import find_problems, make_members
 from consensual.raft.errors import SnapshotFailed, SnapshotUnsupported
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.http.serving import ask, served
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
@@ -37,7 +37,7 @@ async def test_failed_snapshot_is_shown_until_one_succeeds() -> None:
             ),
         ]
 
-    async with Cluster('a') as cluster, served(node := cluster['a']) as client:
+    async with NodeCluster('a') as cluster, served(node := cluster['a']) as client:
         assert await shown() == [False, False, 0, False]
         cluster.ledgers['a'].on_snapshot = refuse
         with pytest.raises(SnapshotFailed):
@@ -52,7 +52,7 @@ async def test_failed_snapshot_is_shown_until_one_succeeds() -> None:
 @pytest.mark.more
 async def test_only_an_explicit_request_gives_up_a_lost_command(monkeypatch) -> None:
     monkeypatch.setattr('consensual.raft.driver.checks.divergence.INTERVAL', 0.5)
-    async with Cluster('a', state_machine=Guests()) as cluster:
+    async with NodeCluster('a', state_machine=Guests()) as cluster:
         before = cluster['a'].status.applied_index
         await cluster['a'].execute('add', 'x')
         # A session, the command, and the record of failures.
@@ -90,7 +90,7 @@ class TestInVirtualTime:
             assert cluster['c'].status.snapshot_failure is None
 
     async def test_state_machine_without_snapshots_has_no_failure(self) -> None:
-        async with Cluster('a', state_machine=LedgerWithoutSnapshots()) as cluster:
+        async with NodeCluster('a', state_machine=LedgerWithoutSnapshots()) as cluster:
             with pytest.raises(SnapshotUnsupported):
                 await cluster['a'].take_snapshot()
             assert cluster['a'].status.snapshot_failure is None

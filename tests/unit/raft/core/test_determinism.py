@@ -2,7 +2,7 @@
 
 from consensual.raft.core.messages import Inquire
 from tests.support.core import leader_core
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import ELECTION_TIMEOUT
 
 NEW_NODES = 'defghijklmnopqrst'
@@ -11,7 +11,7 @@ NEW_NODES = 'defghijklmnopqrst'
 
 def run_cluster() -> list[str]:
     """Run a cluster; return its messages and the final state of its nodes as text."""
-    cluster = Cluster({'a': [1], 'b': [1, 1], 'c': [1]})  # the terms of the entries in each log
+    cluster = CoreCluster({'a': [1], 'b': [1, 1], 'c': [1]})  # the terms of the entries in each log
     cluster.run(4 * ELECTION_TIMEOUT)
     leader = cluster.leader
     cluster.add('d')

@@ -25,7 +25,7 @@ from consensual.raft.core.messages import (
 )
 from consensual.raft.core.state import Settings
 from tests.support.core import Core, follower_core, leader_core, settled_leader
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
@@ -201,7 +201,7 @@ def test_node_is_attached_with_a_new_incarnation_after_a_failed_attachment():
     """
     # With this limit in bytes, the node gets the old entries in an earlier message than the latest.
     settings = Settings(HEARTBEAT, ELECTION_TIMEOUT, ATTACH_TIMEOUT, message_limit=2000)
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]}, settings=settings)
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]}, settings=settings)
     leader = cluster.elect('a')
     cluster.add('d')
     first_incarnation = cluster['d'].state.incarnation
@@ -225,7 +225,7 @@ def test_node_is_attached_with_a_new_incarnation_after_a_failed_attachment():
 
 def test_member_that_lost_its_data_does_not_count_towards_commitment():
     """Node c is cut off, so the leader needs b for a majority."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     cluster.restart('b', is_disk_lost=True)
     cluster.isolate('c')
@@ -237,7 +237,7 @@ def test_member_that_lost_its_data_does_not_count_towards_commitment():
 
 def test_leader_logs_once_that_a_member_lost_its_data():
     """The message is not repeated with every heartbeat."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     cluster.restart('b', is_disk_lost=True)
     cluster.run(10 * ELECTION_TIMEOUT)

@@ -9,7 +9,7 @@ from consensual.raft.core.log import payload_size
 from consensual.raft.core.messages import Accepted, AppendEntries, Propose, Reason, Refused
 from consensual.raft.core.state import Settings
 from tests.support.core import Core, follower_core, leader_core, settled_leader
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
@@ -101,7 +101,7 @@ def test_finding_the_last_common_entry_takes_one_message_per_term(common, leader
     After the common entries, no entry of the leader has the same term as one of the follower.
     """
     logs = {'a': [1, *common, *leaders], 'b': [1, *common, *followers], 'c': [1]}
-    cluster = Cluster(logs, terms=dict.fromkeys('abc', 8))
+    cluster = CoreCluster(logs, terms=dict.fromkeys('abc', 8))
     cluster.isolate('b')
     leader = cluster.elect('a')
     cluster.heal()
@@ -115,7 +115,7 @@ def test_finding_the_last_common_entry_takes_one_message_per_term(common, leader
 
 def test_thousand_conflicting_entries_are_replaced_in_three_messages():
     """The leader skips all entries of a term at once (§5.3)."""
-    cluster = Cluster({'a': [1] + [2] * 1000, 'b': [1] * 1000, 'c': [1]})
+    cluster = CoreCluster({'a': [1] + [2] * 1000, 'b': [1] * 1000, 'c': [1]})
     cluster.elect('a')
     sent = cluster.all_sent(AppendEntries, 'b')
     assert cluster['b'].terms == [1] + [2] * 1000 + [3]
@@ -281,7 +281,7 @@ def test_leader_refuses_commands_when_too_much_is_uncommitted():
 
 def test_follower_that_proposed_a_command_learns_of_the_commit_at_once():
     """The other follower learns of it with the next heartbeat."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     leader.ask(Propose(route('b', 'a'), [command('x')]))
     cluster.settle()

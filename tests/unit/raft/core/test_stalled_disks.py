@@ -8,7 +8,7 @@ import pytest
 
 from consensual.raft.core.messages import AppendEntries, WriteInProgress
 from tests.support.core import Core, follower_core, leader_core
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, append_entries, log_of
 
 
@@ -82,7 +82,7 @@ def test_reply_of_a_stalled_follower_confirms_neither_entries_nor_reads():
 @pytest.mark.parametrize('seconds', [1.4 * ELECTION_TIMEOUT, 10 * ELECTION_TIMEOUT])
 def test_leader_stays_while_the_disks_of_both_followers_stall(seconds):
     """Another leader would have the same problem. The command is committed after the stall."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     for id_ in 'bc':
         cluster[id_].is_disk_slow = True

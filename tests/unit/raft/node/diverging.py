@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from consensual.raft import MessageKind, Node
-from tests.support.cluster import Cluster, cut, join
+from tests.support.cluster import NodeCluster, cut, join
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
 
 NOTICED = 10.0
@@ -49,7 +49,7 @@ class Counter:
         self.value = 0
 
 
-class Counters(Cluster):
+class Counters(NodeCluster):
     """A cluster of nodes with counters. The long heartbeat makes the waits of the tests cheap."""
 
     def __init__(self, names: str = 'abc', **options: Any) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 
 SNAPSHOT_EVERY = 8
 """Number of entries between two snapshots, unless a test passes `snapshot_every`."""
@@ -51,7 +51,7 @@ class PausableExecutor:
             work()
 
 
-class SnapshottingCluster(Cluster):
+class SnapshottingCluster(NodeCluster):
     """Cluster whose nodes take a snapshot after every few entries.
 
     executor: encodes and decodes the snapshots.

@@ -7,7 +7,7 @@ import pytest
 from yarl import URL
 
 from consensual.raft import MessageKind
-from tests.support.cluster import HEARTBEAT, Cluster, hang, make_nodes, names_of, urls_of
+from tests.support.cluster import HEARTBEAT, NodeCluster, hang, make_nodes, names_of, urls_of
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -15,7 +15,7 @@ pytestmark = in_virtual_time
 
 async def test_node_attached_to_a_long_log_catches_up_with_few_messages() -> None:
     """In 0.2.3, 500 entries caused a `RecursionError`, and the node remained a candidate."""
-    async with Cluster('a', idle='b') as cluster:
+    async with NodeCluster('a', idle='b') as cluster:
         for number in range(500):
             assert await cluster['a'].enqueue('add', number) is None
         before = cluster.network.sent.total()
@@ -27,7 +27,7 @@ async def test_node_attached_to_a_long_log_catches_up_with_few_messages() -> Non
 
 async def test_leader_computes_the_new_configuration_for_an_outdated_follower() -> None:
     """In 0.2.3, the follower computed it from its own configuration, which lacks node d here."""
-    async with Cluster('abc', idle='de') as cluster:
+    async with NodeCluster('abc', idle='de') as cluster:
         leader = cluster.leader
         outdated = cluster.name_of(cluster.followers[0])
         rule = cluster.network.add(

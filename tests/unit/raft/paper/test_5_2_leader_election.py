@@ -1,16 +1,16 @@
 """§5.1 and §5.2: terms and elections in a cluster.
 
-`Cluster({'a': [1], 'b': [1]})` has the nodes a and b. Each log has one entry, of term 1.
+`CoreCluster({'a': [1], 'b': [1]})` has the nodes a and b. Each log has one entry, of term 1.
 """
 
 from tests.support.core import Core, follower_core
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import ELECTION_TIMEOUT, stored
 
 
 def test_cluster_elects_one_leader():
     """The first node that times out wins, and the others follow it (§5.2)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     cluster.run(3 * ELECTION_TIMEOUT)
     assert sorted(cluster.roles().values()) == ['follower', 'follower', 'leader']
     assert len({core.state.leader for core in cluster.cores.values()}) == 1
@@ -18,7 +18,7 @@ def test_cluster_elects_one_leader():
 
 def test_leader_keeps_its_leadership_while_its_heartbeats_arrive():
     """Heartbeats restart the election timeouts of the followers (§5.2)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     cluster.elect('b')
     cluster.run(20 * ELECTION_TIMEOUT)
     assert cluster.roles() == {'a': 'follower', 'b': 'leader', 'c': 'follower'}
@@ -27,7 +27,7 @@ def test_leader_keeps_its_leadership_while_its_heartbeats_arrive():
 
 def test_unreachable_leader_is_replaced():
     """The other nodes elect a new leader in a later term (§5.2)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     cluster.elect('a')
     cluster.isolate('a')
     cluster.run(6 * ELECTION_TIMEOUT)
@@ -38,7 +38,7 @@ def test_unreachable_leader_is_replaced():
 
 def test_minority_cannot_elect_a_leader():
     """A candidate needs the votes of a majority (§5.2)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1], 'd': [1], 'e': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1], 'd': [1], 'e': [1]})
     cluster.isolate('ab')
     cluster.run(20 * ELECTION_TIMEOUT)
     assert 'leader' not in (cluster['a'].role, cluster['b'].role)
@@ -46,7 +46,7 @@ def test_minority_cannot_elect_a_leader():
 
 def test_old_leader_follows_the_new_one():
     """A leader steps down when it learns of a later term (§5.1)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     cluster.elect('a')
     cluster.isolate('a')
     cluster.elect('b')
@@ -60,7 +60,7 @@ def test_old_leader_follows_the_new_one():
 
 def test_split_vote_is_resolved_by_the_next_election():
     """Two candidates split the votes. Random timeouts make a second split unlikely (§5.2)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1], 'd': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1], 'd': [1]})
     cluster.clock.now += 2 * ELECTION_TIMEOUT
     for id_ in 'ab':
         cluster[id_].become_candidate()

@@ -6,7 +6,7 @@ A log is written as the terms of its entries.
 import pytest
 
 from consensual.raft.core.messages import AppendEntries
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import ELECTION_TIMEOUT, log_of
 
 LEADER = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6]
@@ -20,10 +20,10 @@ FOLLOWERS = {
 }
 
 
-def figure_7() -> Cluster:
+def figure_7() -> CoreCluster:
     """Return the leader l and the followers of Figure 7, before the election in term 8."""
     logs = {'l': LEADER, **FOLLOWERS}
-    return Cluster(logs, voters='labcdef', terms=dict.fromkeys(logs, 7))
+    return CoreCluster(logs, voters='labcdef', terms=dict.fromkeys(logs, 7))
 
 
 def test_leader_of_figure_7_makes_all_logs_equal_to_its_own():
@@ -75,7 +75,7 @@ def test_all_logs_are_equal_after_new_commands_are_replicated():
 
 def test_follower_that_was_unreachable_catches_up():
     """The leader sends it the entries that it missed (§5.3)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     cluster.isolate('c')
     for number in range(5):
@@ -91,7 +91,7 @@ def test_follower_that_was_unreachable_catches_up():
 
 def test_uncommitted_entries_of_an_old_leader_are_overwritten():
     """The log of the new leader replaces them (§5.3)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     old = cluster.elect('a')
     cluster.isolate('a')
     old.propose('lost')

@@ -6,7 +6,7 @@ A log is written as the terms of its entries.
 from consensual.raft.core.messages import AppendEntries, RequestPreVote, RequestVote
 from consensual.raft.core.state import Settings
 from tests.support.core import leader_core
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
@@ -20,18 +20,18 @@ ONE_BY_ONE = Settings(HEARTBEAT, ELECTION_TIMEOUT, ATTACH_TIMEOUT, message_limit
 """One entry per message: a message has at least one, even if that exceeds the limit in bytes."""
 
 
-def figure_8(settings: Settings = SETTINGS) -> Cluster:
+def figure_8(settings: Settings = SETTINGS) -> CoreCluster:
     """Return Figure 8 before S1 is elected in term 4. S5 was the leader of term 3.
 
     The servers S1 to S5 are the nodes a to e.
     """
     logs = {'a': [1, 2], 'b': [1, 2], 'c': [1], 'd': [1], 'e': [1, 3]}
-    return Cluster(logs, terms=dict.fromkeys(logs, 3), settings=settings)
+    return CoreCluster(logs, terms=dict.fromkeys(logs, 3), settings=settings)
 
 
 def test_candidate_without_all_committed_entries_is_not_elected():
     """A majority has every committed entry, and refuses candidates that lack one (§5.4.1)."""
-    cluster = Cluster({'a': [1, 2, 2], 'b': [1, 2, 2], 'c': [1]}, terms={'c': 2})
+    cluster = CoreCluster({'a': [1, 2, 2], 'b': [1, 2, 2], 'c': [1]}, terms={'c': 2})
     cluster.clock.now += 2 * ELECTION_TIMEOUT
     cluster['c'].time_out()
     cluster.settle()
@@ -86,7 +86,7 @@ def test_figure_8_old_entry_is_committed_with_an_entry_of_the_leaders_term():
 
 def test_entries_of_earlier_terms_keep_their_terms():
     """A new leader does not change the terms of the entries that it replicates (§5.4.2)."""
-    cluster = Cluster({'a': [1, 2, 2], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1, 2, 2], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     assert leader.terms == [1, 2, 2, 3]
     assert cluster['b'].terms == cluster['c'].terms == [1, 2, 2, 3]
@@ -94,7 +94,7 @@ def test_entries_of_earlier_terms_keep_their_terms():
 
 def test_every_later_leader_has_all_committed_entries():
     """This property is called leader completeness (§5.4.3)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     committed = []
     for id_ in 'abcacb':
         leader = cluster.elect(id_)
@@ -107,7 +107,7 @@ def test_every_later_leader_has_all_committed_entries():
 
 def test_servers_apply_the_same_entries_at_the_same_indexes():
     """This property is called state machine safety (§5.4.3)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     for id_ in 'abc':
         cluster.elect(id_).propose(f'by {id_}')
         cluster.settle()
@@ -117,7 +117,7 @@ def test_servers_apply_the_same_entries_at_the_same_indexes():
     assert [index for index, _ in applied[0]] == list(range(1, 8))
 
 
-def _elect_by(cluster: Cluster, id_: str, voters: str) -> None:
+def _elect_by(cluster: CoreCluster, id_: str, voters: str) -> None:
     """Let the core win an election with these voters. The other nodes receive no request."""
     core = cluster[id_]
     core.time_out()
@@ -128,7 +128,7 @@ def _elect_by(cluster: Cluster, id_: str, voters: str) -> None:
     assert core.role == 'leader'
 
 
-def _replicate_only_the_old_entry(cluster: Cluster, id_: str) -> None:
+def _replicate_only_the_old_entry(cluster: CoreCluster, id_: str) -> None:
     """Deliver AppendEntries to a follower until it has entry 2, but not the entry of term 4."""
     leader, follower = cluster['a'], cluster[id_]
     while follower.terms != [1, 2] or leader.leader.peers[f'{id_}1'].match_index < 2:

@@ -17,7 +17,7 @@ from consensual.raft.core.messages import (
     WriteInProgress,
 )
 from tests.support.core import Core, follower_core, leader_core, settled_leader
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ELECTION_TIMEOUT,
     acknowledge,
@@ -126,7 +126,7 @@ def test_configuration_is_in_force_after_a_restart():
 
 def test_new_leader_completes_the_change_of_an_earlier_leader():
     """It has C_old,new in its log (§6)."""
-    cluster = Cluster({id_: [1, 1] for id_ in 'abcde'}, voters='abc', configurations=JOINT)
+    cluster = CoreCluster({id_: [1, 1] for id_ in 'abcde'}, voters='abc', configurations=JOINT)
     leader = cluster.elect('d')
     cluster.run(ELECTION_TIMEOUT)
     assert leader.state.configuration == configuration('ade')
@@ -157,7 +157,7 @@ def test_leader_completes_a_change_only_after_a_commit_in_its_own_term():
 
 def test_joint_configuration_is_lost_if_the_next_leader_does_not_have_it():
     """C_old,new was not committed, so C_old stays in force (§6)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     old = cluster.elect('a')
     old.detach('c')
     for request in old.drain(AppendEntries):  # a no-op
@@ -324,7 +324,7 @@ def test_change_without_a_request_name_is_refused():
 
 def test_several_nodes_join_or_leave_in_one_change():
     """Any change takes one joint step (§6)."""
-    cluster = Cluster({id_: [1] for id_ in 'abcde'})
+    cluster = CoreCluster({id_: [1] for id_ in 'abcde'})
     leader = cluster.elect('a')
     leader.detach('bcde')
     cluster.settle()

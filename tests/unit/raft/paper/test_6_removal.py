@@ -18,7 +18,7 @@ from consensual.raft.core.messages import (
     TimeoutNow,
 )
 from tests.support.core import Core, follower_core, settled_leader
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ELECTION_TIMEOUT,
     acknowledge,
@@ -46,13 +46,13 @@ def removed_leader() -> Core:
     return core
 
 
-def deliver_entries(cluster: Cluster, sender: str) -> None:
+def deliver_entries(cluster: CoreCluster, sender: str) -> None:
     """Deliver the AppendEntries that this node has sent, and the replies to them."""
     for request in cluster[sender].drain(AppendEntries):
         cluster[sender].reply(request, cluster[request.route.receiver].ask(request))
 
 
-def deliver_without_replies(cluster: Cluster, sender: str, to: str) -> None:
+def deliver_without_replies(cluster: CoreCluster, sender: str, to: str) -> None:
     """Deliver the requests of this node to some others. The replies are lost."""
     for request in cluster[sender].drain():
         if request.route.receiver in to:
@@ -104,7 +104,7 @@ def test_removed_leader_transfers_its_leadership():
 
 def test_removed_leader_detaches_and_another_node_leads():
     """The removed leader keeps its log (§6)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     old = cluster.elect('a')
     old.propose('kept')
     cluster.settle()
@@ -119,7 +119,7 @@ def test_removed_leader_detaches_and_another_node_leads():
 
 def test_removed_leader_of_two_nodes_is_replaced_by_the_other():
     """The remaining node is a majority of C_new by itself."""
-    cluster = Cluster({'a': [1], 'b': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1]})
     cluster.elect('a').detach('a')
     cluster.run(ELECTION_TIMEOUT)
     assert cluster.roles() == {'a': 'detached', 'b': 'leader'}
@@ -140,7 +140,7 @@ def test_removed_leader_refuses_membership_changes(change):
 
 def test_removed_leader_that_cannot_reach_the_others_stops_leading():
     """The others elect a leader without its help."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     old = cluster.elect('a')
     old.detach('a')
     for _ in range(3):  # a no-op, C_old,new and C_new are acknowledged, TimeoutNow is lost
@@ -166,7 +166,7 @@ def test_removed_leader_that_loses_its_leadership_detaches(reason):
 
 def test_removed_follower_detaches_and_keeps_its_log():
     """The leader informs it that C_new is committed."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     leader.detach('c')
     cluster.settle()
@@ -178,7 +178,7 @@ def test_removed_follower_detaches_and_keeps_its_log():
 
 def test_removed_node_that_was_unreachable_is_informed_when_it_asks_for_votes():
     """It does not disturb the cluster, and the term stays the same (§6)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     cluster.isolate('c')
     leader.detach('c')
@@ -248,7 +248,7 @@ def test_late_reply_about_a_removal_is_ignored_after_a_newer_configuration():
 
 def test_removed_node_can_be_attached_again_only_after_a_reset():
     """The reset makes it an empty node, with a new incarnation, which is the id of its data."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     leader.detach('c')
     cluster.settle()
@@ -273,7 +273,7 @@ def test_leader_removed_by_an_uncommitted_configuration_may_campaign_again(is_re
 
     Only its log has C_new, so only it can be elected here.
     """
-    cluster = Cluster({'a': [1], 'b': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1]})
     leader = cluster.elect('a')
     leader.detach('a')
     deliver_entries(cluster, 'a')  # a no-op
@@ -297,7 +297,7 @@ def test_follower_removed_by_an_uncommitted_configuration_may_campaign(is_restar
 
     The leader has crashed, and no other log in the majority of C_old is as long as the follower's.
     """
-    cluster = Cluster({id_: [1] for id_ in 'abcd'})
+    cluster = CoreCluster({id_: [1] for id_ in 'abcd'})
     leader = cluster.elect('a')
     leader.detach('b')
     deliver_entries(cluster, 'a')  # a no-op
@@ -348,7 +348,7 @@ def test_removed_node_detaches_although_the_leader_crashed(removed):
 
     Another member informs it.
     """
-    cluster = Cluster({id_: [1] for id_ in 'abcde'})
+    cluster = CoreCluster({id_: [1] for id_ in 'abcde'})
     cluster.elect('a').detach(removed)
     deliver_entries(cluster, 'a')
     deliver_without_replies(cluster, 'a', 'bcde')
@@ -379,7 +379,7 @@ def test_detached_node_informs_other_removed_nodes():
 
 def test_node_that_was_cut_off_while_all_members_were_replaced_detaches():
     """§6: all nodes that it knows are detached by then. They inform it."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     cluster.add('def')
     cluster.isolate('c')

@@ -16,7 +16,7 @@ from consensual.raft.core.messages import (
     TransferLeadership,
 )
 from tests.support.core import follower_core, settled_leader
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ELECTION_TIMEOUT,
     acknowledge,
@@ -86,7 +86,7 @@ def test_timeout_now_of_an_earlier_term_is_ignored():
 
 def test_leadership_moves_to_the_target():
     """The target wins the election, and the old leader follows it."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     leader.propose('x')
     cluster.settle()

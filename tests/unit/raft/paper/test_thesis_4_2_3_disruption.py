@@ -8,7 +8,7 @@ import pytest
 
 from consensual.raft.core.messages import AppendEntries, Reason, Refused
 from tests.support.core import Core, follower_core, leader_core, settled_leader
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
@@ -68,7 +68,7 @@ def test_voter_votes_directly_after_a_restart():
 
 def test_removed_node_does_not_depose_the_leader():
     """It does not know of its removal, and repeatedly asks for pre-votes (§6)."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1], 'd': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1], 'd': [1]})
     leader = cluster.elect('a')
     cluster.isolate('d')
     leader.detach('d')
@@ -85,7 +85,7 @@ def test_removed_node_does_not_depose_the_leader():
 
 
 def test_leader_without_a_quorum_steps_down_after_an_election_timeout():
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     cluster.isolate('a')
     cluster.run(0.9 * ELECTION_TIMEOUT)
@@ -97,7 +97,7 @@ def test_leader_without_a_quorum_steps_down_after_an_election_timeout():
 
 def test_leader_with_a_quorum_keeps_its_leadership():
     """Two of five nodes are unreachable."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1], 'd': [1], 'e': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1], 'd': [1], 'e': [1]})
     leader = cluster.elect('a')
     cluster.isolate('de')
     cluster.run(10 * ELECTION_TIMEOUT)

@@ -20,7 +20,7 @@ from consensual.raft.core.messages import (
 )
 from consensual.raft.core.state import Settings
 from tests.support.core import Core, follower_core, settled_leader
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
@@ -60,9 +60,9 @@ def leader_with_learner() -> Core:
     return core
 
 
-def cluster_with_unreachable_learner(settings: Settings = SETTINGS) -> Cluster:
+def cluster_with_unreachable_learner(settings: Settings = SETTINGS) -> CoreCluster:
     """Return a cluster of a, which has added the learner d and cannot reach it any more."""
-    cluster = Cluster({'a': [1]}, settings=settings)
+    cluster = CoreCluster({'a': [1]}, settings=settings)
     leader = cluster.elect('a')
     cluster.add('d')
     leader.attach('d')
@@ -75,7 +75,7 @@ def cluster_with_unreachable_learner(settings: Settings = SETTINGS) -> Cluster:
     return cluster
 
 
-def leader_among(cluster: Cluster, ids: str) -> Core:
+def leader_among(cluster: CoreCluster, ids: str) -> Core:
     """Return the leader; it must be one of these nodes."""
     return next(cluster[id_] for id_ in ids if cluster[id_].role == 'leader')
 
@@ -145,7 +145,7 @@ def test_slow_round_is_followed_by_another_round():
 
 def test_learners_of_one_attachment_are_promoted_together():
     """They join in one joint configuration, when all of them have caught up."""
-    cluster = Cluster({'a': [1]})
+    cluster = CoreCluster({'a': [1]})
     leader = cluster.elect('a')
     cluster.add('de')
     leader.attach('de')
@@ -161,7 +161,7 @@ def test_learners_of_one_attachment_are_promoted_together():
 
 def test_new_leader_promotes_the_learners_of_the_old_one():
     logs = {id_: [1, 1] for id_ in 'abcd'}
-    cluster = Cluster(logs, voters='abc', configurations=LEARNER)
+    cluster = CoreCluster(logs, voters='abc', configurations=LEARNER)
     cluster.elect('b')
     cluster.run(ELECTION_TIMEOUT)
     assert {cluster.voters(id_) for id_ in 'abcd'} == {'abcd'}
@@ -170,7 +170,7 @@ def test_new_leader_promotes_the_learners_of_the_old_one():
 @pytest.mark.parametrize('leader', ['a', 'b'])
 def test_learner_that_is_silent_for_the_attach_timeout_is_dropped(leader):
     """An earlier leader added the learner. The present one drops it, whichever node that is."""
-    cluster = Cluster({id_: [1, 1] for id_ in 'abc'}, voters='abc', configurations=LEARNER)
+    cluster = CoreCluster({id_: [1, 1] for id_ in 'abc'}, voters='abc', configurations=LEARNER)
     cluster.elect(leader)
     cluster.run(0.8 * ATTACH_TIMEOUT)
     assert cluster[leader].state.configuration == LEARNER[2]
@@ -182,7 +182,7 @@ def test_learner_that_is_silent_for_the_attach_timeout_is_dropped(leader):
 
 def test_attach_timeout_starts_again_under_a_new_leader():
     """The new leader does not know when the attachment began."""
-    cluster = Cluster({id_: [1, 1] for id_ in 'abc'}, voters='abc', configurations=LEARNER)
+    cluster = CoreCluster({id_: [1, 1] for id_ in 'abc'}, voters='abc', configurations=LEARNER)
     cluster.elect('a')
     cluster.run(0.8 * ATTACH_TIMEOUT)
     cluster.elect('b')
@@ -223,7 +223,7 @@ def test_learner_whose_configuration_was_overwritten_resets_itself():
 
     A voter informs the learner. It resets itself, and can be attached again.
     """
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     cluster.add('d')
     first_incarnation = cluster['d'].state.incarnation

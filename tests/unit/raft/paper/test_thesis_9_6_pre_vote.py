@@ -8,7 +8,7 @@ import pytest
 
 from consensual.raft.core.messages import Reason, Refused, RequestPreVote, RequestVote, VoteReply
 from tests.support.core import follower_core
-from tests.support.core_cluster import Cluster
+from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ELECTION_TIMEOUT,
     append_entries,
@@ -106,7 +106,7 @@ def test_pre_candidate_adopts_the_later_term_of_a_refusal():
 
 def test_longer_log_with_a_lower_term_is_elected_in_the_end():
     """It adopts the higher term of the voter, and wins the next election."""
-    cluster = Cluster({'a': [1, 2, 2], 'b': [1], 'c': [1]}, terms={'b': 7, 'c': 6})
+    cluster = CoreCluster({'a': [1, 2, 2], 'b': [1], 'c': [1]}, terms={'b': 7, 'c': 6})
     cluster.isolate('c')
     cluster.run(12 * ELECTION_TIMEOUT)
     assert cluster['a'].role == 'leader'
@@ -115,7 +115,7 @@ def test_longer_log_with_a_lower_term_is_elected_in_the_end():
 
 def test_node_that_was_cut_off_does_not_raise_the_term():
     """It gets no majority of pre-votes, and follows the leader again when it is back."""
-    cluster = Cluster({'a': [1], 'b': [1], 'c': [1]})
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
     leader = cluster.elect('a')
     cluster.isolate('c')
     cluster.run(20 * ELECTION_TIMEOUT)

@@ -7,7 +7,7 @@ from typing import Any
 
 from consensual.raft import CommandHandler, Context, Node
 from consensual.raft.records import Command, unpack
-from tests.support.cluster import Cluster, join
+from tests.support.cluster import NodeCluster, join
 
 
 class Agenda:
@@ -83,7 +83,7 @@ class Agenda:
         self.taken = [lease for lease in self.taken if lease != parameters['lease']]
 
 
-class Agendas(Cluster):
+class Agendas(NodeCluster):
     """A cluster whose nodes have an `Agenda`, or what `make_machine` returns."""
 
     def __init__(self, make_machine: Callable[[], Any], **options: Any) -> None:
@@ -92,7 +92,7 @@ class Agendas(Cluster):
         self._make_machine = make_machine
 
     def make(self, name: str, **options: Any) -> Node:
-        """See `Cluster.make`."""
+        """See `NodeCluster.make`."""
         self.machines[name] = options.pop('state_machine', None) or self._make_machine()
         return super().make(name, state_machine=self.machines[name], **options)
 

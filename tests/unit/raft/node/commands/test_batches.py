@@ -15,7 +15,7 @@ from consensual.raft.errors import (
     ProcessorFailed,
     SessionLost,
 )
-from tests.support.cluster import Cluster, cut, delay_reply, lose_reply
+from tests.support.cluster import NodeCluster, cut, delay_reply, lose_reply
 from tests.support.marks import in_virtual_time
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
@@ -30,12 +30,12 @@ def submit(node: Node, *actions: str) -> list['asyncio.Task[Any]']:
     ]
 
 
-def count_entries(cluster: Cluster) -> int:
+def count_entries(cluster: NodeCluster) -> int:
     """Return the number of log entries that a has stored."""
     return len(cluster.storages['a'].copy_after_crash().load().entries)
 
 
-async def begin_batch_with_a_pause(cluster: Cluster, name: str) -> list['asyncio.Task[Any]']:
+async def begin_batch_with_a_pause(cluster: NodeCluster, name: str) -> list['asyncio.Task[Any]']:
     """Begin three commands. On the node `name`, the second and the third wait for the gate."""
     cluster.ledgers[name].gate.clear()
     calls = submit(cluster['a'], 'add', 'add when open', 'add when open')
@@ -46,7 +46,7 @@ async def begin_batch_with_a_pause(cluster: Cluster, name: str) -> list['asyncio
 @pytest.mark.parametrize('name', 'ab')
 async def test_commands_of_one_turn_share_an_entry(name: str) -> None:
     """On the leader and on a follower."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster[name].execute('look')
         before = count_entries(cluster)
         assert await asyncio.gather(*submit(cluster[name], *['add'] * 100)) == [*range(2, 102)]
@@ -60,7 +60,7 @@ async def test_each_command_has_an_entry_beside_nodes_of_release_1(
 ) -> None:
     """They would stop at a batch."""
     monkeypatch.setattr('consensual.raft.node.describe', lambda *_: None)
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['a'].execute('look')
         before = count_entries(cluster)
         await asyncio.gather(*submit(cluster['a'], *['add'] * 10))
@@ -68,7 +68,7 @@ async def test_each_command_has_an_entry_beside_nodes_of_release_1(
 
 
 async def test_error_is_the_outcome_of_one_command_only() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         calls = submit(cluster['b'], 'add', 'fail', 'add')
         first, error, last = await asyncio.gather(*calls, return_exceptions=True)
         assert (first, type(error), last) == (1, ProcessorFailed, 2)
@@ -77,7 +77,7 @@ async def test_error_is_the_outcome_of_one_command_only() -> None:
 
 async def test_command_of_a_user_is_never_taken_for_a_batch() -> None:
     """Whatever its name is, and also if its text has several lines."""
-    async with Cluster('ab', processors={'@batch': lambda value: value}) as cluster:
+    async with NodeCluster('ab', processors={'@batch': lambda value: value}) as cluster:
         values = ['*["add"]\n1', msgspec.Raw(b'[\n1,\n2\n]\n')]
         expected = [values[0], [1, 2]]
         assert [await cluster['b'].execute('@batch', value) for value in values] == expected
@@ -87,7 +87,7 @@ async def test_command_of_a_user_is_never_taken_for_a_batch() -> None:
 
 async def test_index_of_a_command_is_unique_and_increases_also_after_a_snapshot() -> None:
     """Programs use it for ids and tokens."""
-    async with Cluster('a', idle='b') as cluster:
+    async with NodeCluster('a', idle='b') as cluster:
         await asyncio.gather(*submit(cluster['a'], *['look'] * 20))
         await cluster['a'].take_snapshot()
         backup = await cluster['a'].operations.back_up()
@@ -127,7 +127,7 @@ async def test_snapshot_every_counts_the_commands_in_batches() -> None:
 
 async def test_callers_get_their_results_while_a_later_command_of_the_batch_waits() -> None:
     """An asynchronous processor may wait for something that these callers do next."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         calls = await begin_batch_with_a_pause(cluster, 'a')
         assert [call.done() for call in calls] == [True, False, False]
         cluster.ledgers['a'].gate.set()
@@ -135,7 +135,7 @@ async def test_callers_get_their_results_while_a_later_command_of_the_batch_wait
 
 
 async def test_node_that_stops_in_a_batch_goes_on_with_its_next_command() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await asyncio.gather(*await begin_batch_with_a_pause(cluster, 'b'))
         stopping = asyncio.create_task(cluster['b'].stop())
         await asyncio.sleep(1)
@@ -152,7 +152,7 @@ async def test_node_that_stops_in_a_batch_goes_on_with_its_next_command() -> Non
 
 
 async def test_rest_of_a_batch_is_dropped_when_the_node_is_reset() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await asyncio.gather(*await begin_batch_with_a_pause(cluster, 'b'))
         assert await cluster['a'].detach_nodes([cluster['b'].url]) is None
         await cluster.until(lambda: cluster['b'].status.role == 'detached')
@@ -168,7 +168,7 @@ async def test_rest_of_a_batch_is_dropped_when_the_node_is_reset() -> None:
 
 @pytest.mark.parametrize('fault', [cut, lose_reply])
 async def test_batch_that_is_sent_again_with_further_commands_is_applied_once(fault: Any) -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 'first')
         cluster.network.add(cut, sender='a', receiver='b')
         cluster.network.add(fault, sender='b', kinds=[MessageKind.PROPOSE])
@@ -184,7 +184,7 @@ async def test_batch_that_is_sent_again_with_further_commands_is_applied_once(fa
 
 async def test_commands_that_their_client_has_given_up_are_left_out_of_a_batch() -> None:
     """The other commands of the batch are applied."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         sessions = cluster['a'].client_sessions
         session = await sessions.open_session(5.0).future
 
@@ -202,7 +202,7 @@ async def test_callers_before_a_command_that_stops_the_node_get_their_results() 
     def exhaust(_: Any) -> None:
         raise InvariantViolated('no more room')
 
-    async with Cluster('a', processors={'exhaust': exhaust}) as cluster:
+    async with NodeCluster('a', processors={'exhaust': exhaust}) as cluster:
         calls = submit(cluster['a'], 'add', 'exhaust', 'add')
         first, *others = await asyncio.gather(*calls, return_exceptions=True)
         assert (first, *map(type, others)) == (1, OutcomeUnknown, OutcomeUnknown)
@@ -211,7 +211,7 @@ async def test_callers_before_a_command_that_stops_the_node_get_their_results() 
 
 async def test_indexes_of_the_status_can_be_compared_with_the_index_of_a_command() -> None:
     """Also in the middle of a batch, and on a node that has not applied everything."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await asyncio.gather(*submit(cluster['a'], *['look'] * 50))
         first = (await cluster['a'].execute('look'))['index']
         await cluster.until_equal()
@@ -244,7 +244,7 @@ async def test_indexes_count_commands_in_snapshots_metrics_and_reports() -> None
 
 async def test_node_with_many_commands_to_apply_is_not_ready() -> None:
     """Although they are in a few entries."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await begin_batch_with_a_pause(cluster, 'b')
         await asyncio.gather(*submit(cluster['a'], *['add'] * 1000))
         await asyncio.sleep(1)
@@ -252,7 +252,7 @@ async def test_node_with_many_commands_to_apply_is_not_ready() -> None:
 
 
 async def test_read_does_not_wait_for_the_end_of_a_later_batch() -> None:
-    async with Cluster('abc', processors={'sleep': asyncio.sleep}) as cluster:
+    async with NodeCluster('abc', processors={'sleep': asyncio.sleep}) as cluster:
         await cluster['a'].execute('add', 0)
         await cluster.until_equal()
         cluster.network.add(delay_reply(0.25), sender='b', kinds=[MessageKind.READ_INDEX])
@@ -265,7 +265,7 @@ async def test_read_does_not_wait_for_the_end_of_a_later_batch() -> None:
 
 async def test_copy_fails_on_a_node_that_has_stopped_in_a_batch() -> None:
     """The batch ends only after the next start."""
-    async with Cluster('a', processors={'sleep': asyncio.sleep}) as cluster:
+    async with NodeCluster('a', processors={'sleep': asyncio.sleep}) as cluster:
         calls = submit(cluster['a'], 'add', 'sleep', 'sleep')
         await calls[0]
         taking = asyncio.create_task(cluster['a'].take_snapshot())

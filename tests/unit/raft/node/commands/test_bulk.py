@@ -25,7 +25,7 @@ from consensual import (
 from consensual.raft import MessageKind
 from consensual.raft.calls.bulk import MAX_LENGTH, MAX_SIZE, Round
 from tests.support.bulk import Report
-from tests.support.cluster import HEARTBEAT, Cluster, Deliver, answer, cut, lose_reply
+from tests.support.cluster import HEARTBEAT, Deliver, NodeCluster, answer, cut, lose_reply
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import use_protocol
@@ -44,7 +44,7 @@ def adding(end: int, start: int = 0) -> Iterator[tuple[str, Any]]:
 
 async def test_commands_are_applied_in_order_and_each_has_its_own_outcome() -> None:
     commands = [('add', 'a'), ('fail', 7), ('add when open', 'b'), ('add', 'c')]
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         outcomes = [each async for each in cluster.followers[0].execute_many(commands)]
         assert [(each.index, each.command) for each in outcomes] == [*enumerate(commands)]
         assert [each.result() for each in outcomes if each.error is None] == [1, 2, 3]
@@ -55,7 +55,7 @@ async def test_commands_are_applied_in_order_and_each_has_its_own_outcome() -> N
 
 
 async def test_empty_input_writes_nothing() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         before = cluster['a'].status.last_index
         assert await Report().fill(cluster['a'].execute_many([])) == Report(is_over=True)
         assert cluster['a'].status.last_index == before
@@ -66,7 +66,7 @@ async def test_empty_input_writes_nothing() -> None:
 )
 async def test_endless_input_is_read_only_one_round_ahead(value: Any, limit: int) -> None:
     taken = count()
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         call = cluster['a'].execute_many(('add', value) for _ in taken)
         async for outcome in call:
             if outcome.index == limit:
@@ -83,7 +83,7 @@ async def test_async_iterable_may_reuse_its_object() -> None:
             await asyncio.sleep(0.02)
             yield 'add', parameters
 
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await Report().fill(cluster['a'].execute_many(commands()))
         assert cluster.ledgers['a'].entries == [[number] for number in range(20)]
 
@@ -96,7 +96,7 @@ async def test_commands_do_not_wait_for_the_next_one_of_an_idle_iterable(burst: 
         while (number := await queue.get()) >= 0:
             yield 'add', number
 
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         filling = asyncio.create_task(Report().fill(cluster['a'].execute_many(commands())))
         for end in range(burst, 4 * burst, burst):
             for number in range(end - burst, end):
@@ -118,7 +118,7 @@ async def test_round_that_fails_while_the_iterable_is_idle_is_reported(is_cancel
         yield 'add', 4
         raise AssertionError('nothing is read after a failure')
 
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         cluster.ledgers['a'].gate.clear()
         call = cluster['a'].execute_many(commands(), timeout=2.0)
         with suppress(TimeoutError):
@@ -129,7 +129,7 @@ async def test_round_that_fails_while_the_iterable_is_idle_is_reported(is_cancel
 
 
 async def test_rounds_of_slow_commands_stay_within_the_timeout() -> None:
-    async with Cluster('a', processors={'sleep': asyncio.sleep}) as cluster:
+    async with NodeCluster('a', processors={'sleep': asyncio.sleep}) as cluster:
         report = await Report().fill(cluster['a'].execute_many([('sleep', 0.3)] * 30, timeout=1))
         assert (len(report.results), report.error) == (30, None)
 
@@ -148,7 +148,7 @@ async def test_rounds_of_slow_commands_stay_within_the_timeout() -> None:
 )
 async def test_refused_command_ends_the_call_after_those_before_it(bad: Any, cause: Any) -> None:
     commands = [*adding(5), bad, *adding(200, 6)]
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         error = (await Report().fill(cluster['a'].execute_many(rest := iter(commands)))).error
         assert error is not None
         assert isinstance(error.__cause__, cause)
@@ -157,7 +157,7 @@ async def test_refused_command_ends_the_call_after_those_before_it(bad: Any, cau
 
 
 async def test_error_of_the_iterable_ends_the_call_after_the_commands_before_it() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         call = cluster['a'].execute_many(('add', 1 // (5 - n)) for n in count())
         error = (await Report().fill(call)).error
         assert error is not None
@@ -177,7 +177,7 @@ async def test_round_that_a_leader_accepts_and_loses_is_not_overtaken(
         return replies[-1]
 
     use_protocol(monkeypatch, protocol)
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         node, other = cluster.followers
         cluster.network.add(lose_the_third, kinds=PROPOSE)
         filling = asyncio.create_task(Report().fill(node.execute_many(adding(100))))
@@ -191,7 +191,7 @@ async def test_round_is_sent_again_in_a_new_session_after_an_eviction(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     set_limits(monkeypatch, session_limit=1)
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         async for outcome in cluster['a'].execute_many(adding(20)):
             if outcome.index == 0:
                 await cluster['a'].client_sessions.open_session(5.0).future
@@ -199,7 +199,7 @@ async def test_round_is_sent_again_in_a_new_session_after_an_eviction(
 
 
 async def test_round_without_a_reply_is_unknown_and_nothing_follows_it() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         node, commands = cluster.followers[0], [*adding(200)]
         call = node.execute_many(rest := iter(commands), timeout=0.4)
         await anext(call)
@@ -214,7 +214,7 @@ async def test_round_without_a_reply_is_unknown_and_nothing_follows_it() -> None
 
 
 async def test_nothing_is_unknown_without_a_leader_or_on_a_stopped_node() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         node = cluster.followers[0]
         cluster.network.cut_off(cluster.name_of(node))
         await until(lambda: node.status.leader is None)
@@ -228,7 +228,7 @@ async def test_nothing_is_unknown_without_a_leader_or_on_a_stopped_node() -> Non
 
 async def test_cancelled_call_reports_what_is_unknown_and_sends_no_more() -> None:
     commands = [*adding(3), ('add when open', 3), *adding(20, 4)]
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         cluster.ledgers['a'].gate.clear()
         call = cluster['a'].execute_many(commands)
         with pytest.raises(TimeoutError):
@@ -244,7 +244,7 @@ async def test_cancelled_call_reports_what_is_unknown_and_sends_no_more() -> Non
 
 async def test_command_that_is_not_active_ends_the_call_after_those_before_it() -> None:
     commands = [*adding(4), ('new', 4), ('add', 5)]
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         upgraded = cluster.recover('b', processors={'new': str})
         error = (await Report().fill(upgraded.execute_many(commands))).error
         assert error is not None
@@ -264,7 +264,7 @@ async def test_outcomes_wait_until_a_suspect_state_is_found_right() -> None:
 
 
 async def test_node_with_the_same_seed_does_not_use_the_session_of_its_earlier_run() -> None:
-    async with Cluster('abc', processors={'sleep': asyncio.sleep}) as cluster:
+    async with NodeCluster('abc', processors={'sleep': asyncio.sleep}) as cluster:
         await cluster['a'].execute('sleep', 1.0)  # b then requests a session during its replay
         for number in 0, 1:
             node = cluster.recover('b', random=Random(2))
@@ -287,7 +287,7 @@ async def test_small_results_of_a_round_are_dropped_when_its_client_leaves() -> 
 
 
 async def test_two_tasks_cannot_wait_for_one_call() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         call = cluster['a'].execute_many(adding(3))
         first, second = await asyncio.gather(anext(call), anext(call), return_exceptions=True)
         assert not isinstance(first, BaseException)
@@ -300,11 +300,11 @@ async def test_call_in_a_handler_is_refused() -> None:
         error = (await Report().fill(cluster['a'].execute_many(adding(1)))).error
         return type(error and error.__cause__).__name__
 
-    async with Cluster('a', processors={'nested': nested}) as cluster:
+    async with NodeCluster('a', processors={'nested': nested}) as cluster:
         assert await cluster['a'].execute('nested') == WaitingInsideProcessor.__name__
 
 
 async def test_call_that_is_never_iterated_over_warns() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         with pytest.warns(RuntimeWarning, match='applied nothing'):
             cluster['a'].execute_many(adding(1))

@@ -19,7 +19,7 @@ from consensual.raft.errors import (
     UnknownAction,
 )
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, cut, hang, url_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, cut, hang, url_of
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -28,7 +28,7 @@ pytestmark = in_virtual_time
 @pytest.mark.parametrize('name', 'ab')
 async def test_call_returns_once_its_command_is_applied_on_this_node(name: str) -> None:
     """`enqueue` returns None, and `execute` the result of the processor (docs/design.md §2)."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         assert await cluster[name].enqueue('add', 0) is None
         assert cluster.ledgers[name].entries == [0]
         for number in range(1, 5):
@@ -38,7 +38,7 @@ async def test_call_returns_once_its_command_is_applied_on_this_node(name: str) 
 
 async def test_parameters_are_optional() -> None:
     """Without parameters, the processor gets None."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         assert await cluster['a'].execute('add') == 1
         assert await cluster['a'].enqueue('add') is None
         assert cluster.ledgers['a'].entries == [None, None]
@@ -46,7 +46,7 @@ async def test_parameters_are_optional() -> None:
 
 async def test_unknown_action_is_refused_at_once() -> None:
     """The error lists the known actions, and nothing is added to the log."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         last = cluster['a'].status.last_index
         with pytest.raises(UnknownAction, match=r"unknown action 'sub' on b.*'add'"):
             await cluster['b'].execute('sub', 1)
@@ -56,7 +56,7 @@ async def test_unknown_action_is_refused_at_once() -> None:
 
 @pytest.mark.parametrize('timeout', [0, -1, float('nan'), float('inf')])
 async def test_timeout_must_be_a_positive_number(timeout: float) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         with pytest.raises(InvalidParameters, match='timeout'):
             await cluster['a'].execute('add', 1, timeout=timeout)
         with pytest.raises(InvalidParameters, match='timeout'):
@@ -68,7 +68,7 @@ async def test_timeout_must_be_a_positive_number(timeout: float) -> None:
 @pytest.mark.parametrize('fault', [cut, hang])
 async def test_execute_without_a_leader_raises_no_leader_after_5_seconds(fault: Any) -> None:
     """`NoLeader` means that the command was not applied, and will not be (design §2, Outcomes)."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off(*'abc', fault=fault)
         await cluster.until(lambda: not cluster.leaders)
         loop = asyncio.get_running_loop()
@@ -84,7 +84,7 @@ async def test_execute_without_a_leader_raises_no_leader_after_5_seconds(fault: 
 
 
 async def test_enqueue_without_a_leader_returns_an_error_at_its_timeout() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off(*'abc')
         await cluster.until(lambda: not cluster.leaders)
         loop = asyncio.get_running_loop()
@@ -95,7 +95,7 @@ async def test_enqueue_without_a_leader_returns_an_error_at_its_timeout() -> Non
 
 async def test_execute_on_an_isolated_leader_raises_outcome_unknown() -> None:
     """The command is in the log of the leader, but not committed. It may be applied later."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         leader = cluster.leader
         assert await leader.execute('add', 0) == 1
         await cluster.until_equal()
@@ -107,7 +107,7 @@ async def test_execute_on_an_isolated_leader_raises_outcome_unknown() -> None:
 
 async def test_execute_raises_outcome_unknown_if_the_follower_misses_the_commit() -> None:
     """The leader applies the command, but its messages to the follower are lost."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         follower = cluster.followers[0]
         assert await follower.execute('add', 0) == 1
         cluster.network.add(cut, receiver=cluster.name_of(follower))
@@ -119,7 +119,7 @@ async def test_execute_raises_outcome_unknown_if_the_follower_misses_the_commit(
 
 async def test_command_is_sent_to_the_next_leader() -> None:
     """The node retries until the timeout, so the caller sees no error (design §4, Clients)."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         old = cluster.leader
         follower = cluster.followers[0]
         cluster.network.cut_off(cluster.name_of(old))
@@ -135,7 +135,7 @@ async def test_command_truncated_from_the_log_of_an_old_leader_is_sent_again() -
     When the network works again, the entry is truncated, and the node sends the command to the new
     leader.
     """
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         old = cluster.leader
         name = cluster.name_of(old)
         cluster.network.cut_off(name)
@@ -151,7 +151,7 @@ async def test_command_truncated_from_the_log_of_an_old_leader_is_sent_again() -
 
 async def test_exception_in_a_processor_is_raised_as_processor_failed() -> None:
     """The exception is the outcome of the command on every node (design §2). Applying continues."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         for name in 'abc':
             with pytest.raises(ProcessorFailed, match=r"'fail'.*no 7") as raised:
                 await cluster[name].execute('fail', 7)
@@ -170,7 +170,7 @@ async def test_exception_in_a_processor_is_one_short_line_in_the_log_of_the_call
         texts = [caplog.handler.format(record) for record in caplog.records]
         return [text for text in texts if 'no xyz' in text]
 
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         with pytest.raises(ProcessorFailed):
             await cluster['b'].execute('fail', 'xyz\x1b[2J\u2028' + 1000 * '!')
         await cluster.until_equal()
@@ -186,7 +186,7 @@ async def test_exception_in_a_processor_is_not_logged_again_after_a_restart(
 ) -> None:
     """The whole log is applied again, so the command fails again."""
     caplog.set_level(logging.INFO)
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         for action in ('fail', 'add'):
             await cluster['a'].enqueue(action, 'xyz')
         assert 'no xyz' in caplog.text
@@ -211,7 +211,7 @@ async def test_exception_without_a_usable_text_is_one_line_in_the_log(
     async def refuse_later(_: Any) -> None:
         raise Forged
 
-    async with Cluster(
+    async with NodeCluster(
         'a', state_machine=None, processors={'now': refuse, 'later': refuse_later}
     ) as cluster:
         node = cluster['a']
@@ -225,7 +225,7 @@ async def test_exception_without_a_usable_text_is_one_line_in_the_log(
 
 async def test_cancelled_commands_do_not_disturb_later_ones() -> None:
     """A cancelled command is applied once or not at all, and in the same order on all nodes."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         for name in 'abc':
             call = asyncio.create_task(cluster[name].execute('add', name))
             await asyncio.sleep(0)
@@ -243,7 +243,7 @@ async def test_cancelled_commands_do_not_disturb_later_ones() -> None:
 
 async def test_node_starts_although_its_first_call_was_cancelled() -> None:
     """The first call starts the node. The second one waits for the same start."""
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         calls = [asyncio.create_task(cluster['a'].solo()) for _ in range(2)]
         await asyncio.sleep(0)
         calls[0].cancel()
@@ -254,7 +254,7 @@ async def test_node_starts_although_its_first_call_was_cancelled() -> None:
 
 async def test_waiting_command_fails_soon_after_its_node_was_removed() -> None:
     """The command does not wait for its timeout of 60 s."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         name = cluster.name_of(cluster.followers[0])
         other = cluster.name_of(cluster.followers[1])
         cluster.network.split(name, cluster.name_of(cluster.leader))
@@ -275,7 +275,7 @@ async def test_restart_with_the_same_seed_opens_a_new_session() -> None:
     Otherwise its first command would get the result of the first command before the restart.
     """
     storage = MemoryStorage()
-    async with Cluster('a', storage=storage, random=Random(7)) as cluster:
+    async with NodeCluster('a', storage=storage, random=Random(7)) as cluster:
         node = cluster['a']
         assert await node.execute('add', 'one') == 1
         await node.stop()
@@ -291,7 +291,7 @@ async def test_node_whose_last_entries_were_replaced_after_a_restart_accepts_com
 
     It has to recognise this session as its own, or all its commands time out.
     """
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         assert await cluster['a'].execute('add', 'first') == 1
         cluster.network.cut_off('a')
         lost = [asyncio.create_task(cluster['a'].enqueue('add', 'lost')) for _ in range(20)]

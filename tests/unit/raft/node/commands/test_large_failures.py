@@ -3,7 +3,7 @@
 import pytest
 
 from consensual.raft.errors import ProcessorFailed
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -11,7 +11,7 @@ pytestmark = in_virtual_time
 
 @pytest.mark.parametrize(('size', 'has_frames'), [(10, True), (100_000, False)])
 async def test_only_a_small_failed_command_keeps_its_frames(size: int, has_frames: bool) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         with pytest.raises(ProcessorFailed) as failure:
             await cluster['a'].execute('fail', 'x' * size)
     assert isinstance(cause := failure.value.__cause__, ValueError)

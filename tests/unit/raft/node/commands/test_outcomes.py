@@ -23,8 +23,8 @@ from consensual.raft.errors import (
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Cluster,
     Deliver,
+    NodeCluster,
     cut,
     delay,
     delay_reply,
@@ -41,7 +41,7 @@ pytestmark = in_virtual_time
 
 async def test_stop_during_an_attachment_raises_outcome_unknown() -> None:
     """The node that was called stops. The leader completes the change."""
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         cluster.network.add(
             delay(ELECTION_TIMEOUT / 2), receiver='d', kinds=[MessageKind.APPEND_ENTRIES]
         )
@@ -57,7 +57,7 @@ async def test_stop_during_an_attachment_raises_outcome_unknown() -> None:
 async def test_full_disk_of_the_leader_during_a_detachment_raises_outcome_unknown() -> None:
     """The other nodes may have received the new configuration before the write failed."""
     storage = FaultyStorage()
-    async with Cluster('abc', storages={'a': storage}) as cluster:
+    async with NodeCluster('abc', storages={'a': storage}) as cluster:
         cluster.network.add(delay(ELECTION_TIMEOUT / 4), receiver='b')
         cluster.network.add(delay(ELECTION_TIMEOUT / 4), receiver='c')
         call = asyncio.create_task(cluster['a'].operations.detach_nodes(urls_of('c')))
@@ -69,7 +69,7 @@ async def test_full_disk_of_the_leader_during_a_detachment_raises_outcome_unknow
 
 async def test_timeout_before_the_first_reply_of_the_leader_raises_outcome_unknown() -> None:
     """The leader has begun the membership change, and completes it. Only its reply is late."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         kinds = [MessageKind.CHANGE_MEMBERSHIP]
         cluster.network.add(delay_reply(ELECTION_TIMEOUT / 2), sender='b', kinds=kinds)
         with pytest.raises(OutcomeUnknown, match='may still complete'):
@@ -87,7 +87,7 @@ async def test_late_copy_of_a_request_does_not_begin_a_change_unnoticed() -> Non
         return reply
 
     error: ConsensualError | None = None
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         kinds = [MessageKind.CHANGE_MEMBERSHIP]
         cluster.network.add(duplicate_late, sender='b', kinds=kinds)
         try:
@@ -101,7 +101,7 @@ async def test_late_copy_of_a_request_does_not_begin_a_change_unnoticed() -> Non
 
 async def test_change_that_was_never_sent_to_a_leader_raises_node_stopped() -> None:
     """The outcome is known: the change was not made. So the error is not `OutcomeUnknown`."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off(*'abc')
         await cluster.until(lambda: cluster['b'].status.leader is None)
         call = asyncio.create_task(cluster['b'].operations.detach_nodes(urls_of('c')))
@@ -113,7 +113,7 @@ async def test_change_that_was_never_sent_to_a_leader_raises_node_stopped() -> N
 
 async def test_lost_reply_to_a_membership_change_makes_its_outcome_unknown() -> None:
     """The leader has received the request and completes the change."""
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
 
         async def deliver_and_cut(deliver: Deliver) -> Any:
             await deliver()
@@ -136,7 +136,7 @@ async def test_refusal_after_an_unanswered_request_raises_outcome_unknown() -> N
     """
     requests = 0
 
-    async with Cluster('abc', idle='de') as cluster:
+    async with NodeCluster('abc', idle='de') as cluster:
 
         async def delay_first_request(deliver: Deliver) -> Any:
             nonlocal requests
@@ -172,7 +172,7 @@ async def test_refusal_by_a_former_leader_does_not_fail_a_change_that_has_begun(
     The leader a cannot detach c, because d and e do not reply. When this refusal arrives, d and e
     are back, and the next leader is detaching c.
     """
-    async with Cluster('abcde') as cluster:
+    async with NodeCluster('abcde') as cluster:
         kinds = [MessageKind.CHANGE_MEMBERSHIP]
         cluster.network.cut_off('d', 'e')
         await asyncio.sleep(2 * ELECTION_TIMEOUT)
@@ -191,7 +191,7 @@ async def test_refusal_by_a_former_leader_does_not_fail_a_change_that_has_begun(
 
 async def test_node_that_is_removed_before_the_leader_replies_has_left() -> None:
     """The node waits for the reply, which shows that its own request has removed it."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         kinds = [MessageKind.CHANGE_MEMBERSHIP]
         cluster.network.add(delay_reply(ELECTION_TIMEOUT / 2), sender='b', kinds=kinds)
         await cluster['b'].operations.leave()
@@ -199,7 +199,7 @@ async def test_node_that_is_removed_before_the_leader_replies_has_left() -> None
 
 
 async def test_lost_replies_to_a_transfer_raise_outcome_unknown() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(lose_reply, sender='b')
         cluster.network.add(cut, receiver='b')
         with pytest.raises(OutcomeUnknown):
@@ -209,7 +209,7 @@ async def test_lost_replies_to_a_transfer_raise_outcome_unknown() -> None:
 
 async def test_node_cut_off_after_requesting_a_transfer_raises_outcome_unknown() -> None:
     """The leader has accepted the request, and the node cannot see the result."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
 
         async def deliver_and_cut_off(deliver: Deliver) -> Any:
             reply = await deliver()
@@ -228,7 +228,7 @@ async def test_node_cut_off_after_requesting_a_transfer_raises_outcome_unknown()
 async def test_stop_during_the_write_of_an_operation_raises_outcome_unknown(operation: str) -> None:
     """`stop` completes the write, so an error that says "not done" would be wrong."""
     storage = FaultyStorage()
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         node = cluster.make('a', storage=storage)
         if operation != 'solo':
             assert await node.solo() is None
@@ -248,7 +248,7 @@ async def test_stop_during_the_write_of_an_operation_raises_outcome_unknown(oper
 async def test_full_disk_during_an_operation_raises_outcome_unknown(operation: str) -> None:
     """The error contains the text of the error of the storage."""
     storage = FaultyStorage()
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         node = cluster.make('a', storage=storage)
         if operation == 'leave':
             assert await node.solo() is None
@@ -261,7 +261,7 @@ async def test_full_disk_during_an_operation_raises_outcome_unknown(operation: s
 
 async def test_waiting_command_is_not_applied_in_a_new_cluster_after_solo() -> None:
     """Design §4, Identity: entries and requests of the old and the new cluster never mix."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off('c')
         assert await cluster['a'].execute('add', 'old cluster') == 1
         call = asyncio.create_task(cluster['c'].execute('add', 'x', timeout=60))
@@ -275,7 +275,7 @@ async def test_waiting_command_is_not_applied_in_a_new_cluster_after_solo() -> N
 
 async def test_waiting_read_is_not_answered_by_a_new_cluster_after_solo() -> None:
     """The new cluster lacks a command that was completed before the read."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off('c')
         assert await cluster['a'].execute('add', 'old cluster') == 1
         call = asyncio.create_task(cluster['c'].ensure_linearizable(timeout=60))
@@ -287,7 +287,7 @@ async def test_waiting_read_is_not_answered_by_a_new_cluster_after_solo() -> Non
 
 
 async def test_waiting_membership_change_is_not_made_in_a_new_cluster_after_solo() -> None:
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         cluster.network.split('ab', 'c')
         call = asyncio.create_task(cluster['c'].operations.attach_nodes(urls_of('d')))
         await asyncio.sleep(ELECTION_TIMEOUT / 4)

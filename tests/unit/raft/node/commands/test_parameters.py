@@ -14,7 +14,7 @@ import pytest
 
 from consensual.raft import Node
 from consensual.raft.errors import InvalidParameters
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.ids import readable
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
@@ -70,7 +70,7 @@ def cyclic() -> Any:
 )
 async def test_json_parameters_arrive_unchanged_on_every_node(parameters: Any) -> None:
     """Each node decodes its own copy, which has the same values and types."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', parameters)
         await cluster.until_equal()
         for ledger in cluster.ledgers.values():
@@ -79,7 +79,7 @@ async def test_json_parameters_arrive_unchanged_on_every_node(parameters: Any) -
 
 
 async def test_parameters_can_be_json_text() -> None:
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         await cluster['b'].execute('add', msgspec.Raw(b'{"a": [1]}'))
         assert cluster.ledgers['b'].entries == [{'a': [1]}]
         with pytest.raises(InvalidParameters, match='JSON cannot represent them'):
@@ -94,7 +94,7 @@ async def test_processor_can_decode_its_parameters_itself() -> None:
         added.append(numbers)
 
     add.decode = msgspec.json.Decoder(set[int]).decode  # type: ignore[attr-defined]
-    async with Cluster('a', processors={'add': add}, state_machine=None) as cluster:
+    async with NodeCluster('a', processors={'add': add}, state_machine=None) as cluster:
         await cluster['a'].execute('add', [1, 2, 1])
         with pytest.raises(InvalidParameters, match='Expected `int`, got `str`'):
             await cluster['a'].execute('add', ['one'])
@@ -106,7 +106,7 @@ async def test_processor_can_have_a_size_limit_of_its_own() -> None:
         return len(text)
 
     measure.size_limit = 2 * MEBIBYTE  # type: ignore[attr-defined]
-    async with Cluster('ab', processors={'measure': measure}) as cluster:
+    async with NodeCluster('ab', processors={'measure': measure}) as cluster:
         assert await cluster['b'].execute('measure', 'x' * (MEBIBYTE + 1)) == MEBIBYTE + 1
         with pytest.raises(InvalidParameters, match=r'too large.*\(2 MiB less the command name'):
             await cluster['b'].execute('measure', 'x' * 2 * MEBIBYTE)
@@ -118,7 +118,7 @@ async def test_depth_counts_containers_and_not_brackets_in_strings(leaf: Any) ->
     value: Any = leaf
     for level in range(99 if isinstance(leaf, dict) and leaf else 100):
         value = [']', value] if level % 2 else {'}"': value}
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await cluster['a'].execute('add', value)
         with pytest.raises(InvalidParameters, match='nested too deeply'):
             await cluster['a'].execute('add', [value])
@@ -127,7 +127,7 @@ async def test_depth_counts_containers_and_not_brackets_in_strings(leaf: Any) ->
 
 async def test_tuples_arrive_as_lists() -> None:
     """JSON has only arrays. The node that was called also applies lists."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['a'].execute('add', (1, (2, {'k': ()})))
         await cluster.until_equal()
         for ledger in cluster.ledgers.values():
@@ -137,7 +137,7 @@ async def test_tuples_arrive_as_lists() -> None:
 @pytest.mark.parametrize('number', [2**64, -(2**64), 10**40, 2**63])
 async def test_huge_integers_arrive_unchanged_or_are_refused(number: int) -> None:
     """The integers must not be rounded to floating-point numbers."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         try:
             await cluster['b'].execute('add', {'n': number})
         except InvalidParameters:
@@ -191,7 +191,7 @@ async def test_parameters_nested_too_deeply_are_refused_at_once(make: Callable[[
 
 async def check_refused(parameters: Any) -> None:
     """Check that `execute` and `enqueue` fail at once, and append nothing to the log."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         loop = asyncio.get_running_loop()
         last, began = cluster['a'].status.last_index, loop.time()
         with pytest.raises(InvalidParameters, match='parameters') as raised:
@@ -204,7 +204,7 @@ async def check_refused(parameters: Any) -> None:
 
 
 async def test_error_contains_the_path_of_the_invalid_value() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         with pytest.raises(InvalidParameters, match=r"\['b'\]\[1\].*nan"):
             await cluster['a'].execute('add', {'a': 1, 'b': [0, math.nan]})
 
@@ -212,7 +212,7 @@ async def test_error_contains_the_path_of_the_invalid_value() -> None:
 @pytest.mark.parametrize('text', ['x', 'é', '\n'])
 async def test_command_above_1_mib_is_refused(text: str) -> None:
     """The error contains the size and the limit."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         # The limit is 1 MiB (1048576 bytes), less the length of 'add'.
         with pytest.raises(InvalidParameters, match=r'bytes.*1048573'):
             await cluster['a'].execute('add', text * (MEBIBYTE + 1))
@@ -222,7 +222,7 @@ async def test_command_above_1_mib_is_refused(text: str) -> None:
 async def test_command_just_below_1_mib_is_applied() -> None:
     """The large command reaches the followers, and so does the next one."""
     text = 'x' * (MEBIBYTE - 100)
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         assert await cluster['b'].execute('add', text) == 1
         assert await cluster['b'].execute('add', 1) == 2
         await cluster.until_equal()
@@ -232,7 +232,7 @@ async def test_command_just_below_1_mib_is_applied() -> None:
 async def test_many_concurrent_large_commands_reach_all_nodes() -> None:
     """The size of a message is limited, so the commands are sent in several messages."""
     texts = [f'{number}'.ljust(MEBIBYTE // 2) for number in range(12)]
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await asyncio.gather(*(cluster['b'].execute('add', text, timeout=60) for text in texts))
         await cluster.until_equal()
         for ledger in cluster.ledgers.values():
@@ -241,7 +241,7 @@ async def test_many_concurrent_large_commands_reach_all_nodes() -> None:
 
 async def test_parameters_changed_during_the_call_are_the_same_on_all_nodes() -> None:
     """Parameters are encoded once, either before or after the change."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         parameters = {'items': [1]}
         call = asyncio.create_task(cluster['b'].execute('add', parameters))
         await asyncio.sleep(0)
@@ -265,7 +265,7 @@ async def test_processor_that_changes_its_parameters_affects_no_other_node() -> 
 
         return {'change': change}
 
-    async with Cluster('', state_machine=None) as cluster:
+    async with NodeCluster('', state_machine=None) as cluster:
         for name in 'abc':
             cluster.make(name, processors=processors_of(name))
         assert await cluster['a'].solo() is None
@@ -290,7 +290,7 @@ async def test_caller_that_changes_a_result_affects_no_other_node() -> None:
 
         return {'give': give}
 
-    async with Cluster('', state_machine=None) as cluster:
+    async with NodeCluster('', state_machine=None) as cluster:
         nodes: list[Node] = [cluster.make(name, processors=give_of(name)) for name in 'ab']
         assert await nodes[0].solo() is None
         assert await nodes[0].attach_nodes([nodes[1].url]) is None
@@ -303,7 +303,7 @@ async def test_caller_that_changes_a_result_affects_no_other_node() -> None:
 @pytest.mark.parametrize('action', [1, None, ['add'], {'a': 1}])
 async def test_action_that_is_not_a_string_is_refused(action: Any) -> None:
     """`enqueue` returns an error text, and raises no `TypeError`."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         text = await cluster['a'].enqueue(action, 1)
         assert text is not None
         assert cluster.ledgers['a'].entries == []

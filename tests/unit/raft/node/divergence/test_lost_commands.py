@@ -7,7 +7,7 @@ import pytest
 from consensual.raft.driver.apply.failures import LIMIT, Failures
 from consensual.raft.driver.checks.divergence import INTERVAL
 from consensual.raft.errors import ProcessorFailed, SnapshotFailed
-from tests.support.cluster import Cluster, join
+from tests.support.cluster import NodeCluster, join
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import use_protocol
 from tests.unit.raft.node.diverging import NOTICED
@@ -35,7 +35,7 @@ async def restart(cluster, machines, **options):
 
 @pytest.mark.parametrize('action', ['add', 'slowly', 'later'])
 async def test_single_node_keeps_the_log_of_a_command_that_fails_after_a_restart(action):
-    async with Cluster('', heartbeat=0.4) as cluster:
+    async with NodeCluster('', heartbeat=0.4) as cluster:
         await form(cluster, 'a')
         await asyncio.gather(*(cluster['a'].execute(action, name) for name in 'xyz'))
         await restart(cluster, {'a': Guests('y')}, snapshot_every=1)
@@ -51,7 +51,7 @@ async def test_single_node_keeps_the_log_of_a_command_that_fails_after_a_restart
 @pytest.mark.parametrize('bad', ['xxx', 'xyz', 'xx-'], ids=['same', 'different', 'majority'])
 @pytest.mark.more
 async def test_three_nodes_keep_their_logs_and_stop_no_right_one(bad):
-    async with Cluster('', heartbeat=0.4) as cluster:
+    async with NodeCluster('', heartbeat=0.4) as cluster:
         await form(cluster, 'abc')
         for name in 'xyz':
             await cluster['a'].execute('add', name)
@@ -68,7 +68,7 @@ async def test_three_nodes_keep_their_logs_and_stop_no_right_one(bad):
 
 
 async def test_commands_right_after_a_snapshot_have_a_record():
-    async with Cluster('', heartbeat=0.4) as cluster:
+    async with NodeCluster('', heartbeat=0.4) as cluster:
         await form(cluster, 'a')
         await cluster['a'].execute('add', 'x')
         await cluster['a'].operations.take_snapshot()
@@ -79,7 +79,7 @@ async def test_commands_right_after_a_snapshot_have_a_record():
 
 @pytest.mark.parametrize(('bad', 'is_reported'), [('x', False), ('', True), ('y', True)])
 async def test_only_other_failures_count_and_not_another_result(bad, is_reported):
-    async with Cluster('', heartbeat=0.4) as cluster:
+    async with NodeCluster('', heartbeat=0.4) as cluster:
         await form(cluster, 'a', bad='x')
         await cluster['a'].execute('add', 'y')
         with pytest.raises(ProcessorFailed):
@@ -90,7 +90,7 @@ async def test_only_other_failures_count_and_not_another_result(bad, is_reported
 
 
 async def test_command_that_runs_while_a_record_is_written_gets_the_next_one():
-    async with Cluster('', heartbeat=0.4) as cluster:
+    async with NodeCluster('', heartbeat=0.4) as cluster:
         await form(cluster, 'a')
         await cluster['a'].execute('add', 'x')
         await asyncio.sleep(INTERVAL - 0.005)
@@ -100,7 +100,7 @@ async def test_command_that_runs_while_a_record_is_written_gets_the_next_one():
 
 
 async def test_operator_accepts_the_state_for_good():
-    async with Cluster('', heartbeat=0.4) as cluster:
+    async with NodeCluster('', heartbeat=0.4) as cluster:
         await form(cluster, 'a')
         for name in 'xy':
             await cluster['a'].execute('add', name)
@@ -112,7 +112,7 @@ async def test_operator_accepts_the_state_for_good():
 
 
 async def test_failures_before_protocol_4_are_not_recorded_as_successes(monkeypatch):
-    async with Cluster('', heartbeat=0.4) as cluster:
+    async with NodeCluster('', heartbeat=0.4) as cluster:
         with monkeypatch.context() as patch:
             use_protocol(patch, 3)
             await form(cluster, 'a', bad='x')

@@ -7,7 +7,7 @@ import pytest
 
 from consensual.raft import Node, Verification
 from consensual.raft.errors import NotMember, SnapshotUnsupported
-from tests.support.cluster import Cluster, join, names_of
+from tests.support.cluster import NodeCluster, join, names_of
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -38,7 +38,7 @@ def found(result: Verification) -> tuple[str, str, str]:
 
 
 async def test_equal_copies_agree() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['a'].execute('add', 1)
         for node in cluster.nodes.values():
             result = await node.verify()
@@ -59,7 +59,7 @@ async def test_only_the_state_of_a_majority_is_called_right(
 ) -> None:
     """The nodes roll dice with these seeds. Those that used other random numbers are named."""
     names = 'abcd'[: len(seeds)]
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         for name, seed in zip(names, seeds, strict=True):
             cluster.make(name, state_machine=Dice(seed))
         await join(cluster, names)
@@ -70,7 +70,7 @@ async def test_only_the_state_of_a_majority_is_called_right(
 
 
 async def test_difference_is_logged_and_reported(caplog: pytest.LogCaptureFixture) -> None:
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         await cluster['a'].execute('add', 1)
         cluster.ledgers['b'].entries.append('wrong')
         await cluster['a'].verify()
@@ -87,7 +87,7 @@ async def test_difference_is_logged_and_reported(caplog: pytest.LogCaptureFixtur
 
 @pytest.mark.more
 async def test_wrong_copy_is_replaced_as_the_documentation_says() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['a'].execute('add', 1)
         cluster.ledgers['c'].entries.append('wrong')
         assert found(await cluster['a'].verify()) == ('ab', 'c', '')
@@ -101,7 +101,7 @@ async def test_wrong_copy_is_replaced_as_the_documentation_says() -> None:
 
 @pytest.mark.more
 async def test_member_that_does_not_answer_is_named() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['c'].stop()
         result = await cluster['a'].verify()
         assert found(result) == ('ab', '', 'c')
@@ -110,7 +110,7 @@ async def test_member_that_does_not_answer_is_named() -> None:
 
 async def test_commands_after_the_compared_entry_do_not_count() -> None:
     """A slow member compares the same state, although the others have applied more commands."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.ledgers['c'].gate.clear()
         await cluster['a'].execute('add when open', 1)
         verifying = asyncio.create_task(cluster['a'].verify())
@@ -122,7 +122,7 @@ async def test_commands_after_the_compared_entry_do_not_count() -> None:
 
 
 async def test_restarted_node_does_not_copy_its_state_for_earlier_markers() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         for _ in range(3):
             await cluster['a'].verify()
         assert cluster.ledgers['a'].snapshots == 3
@@ -131,7 +131,7 @@ async def test_restarted_node_does_not_copy_its_state_for_earlier_markers() -> N
 
 
 async def test_errors_of_a_node_that_cannot_be_verified() -> None:
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         with pytest.raises(NotMember):
             await cluster['a'].verify()
         node: Node = cluster.make('a', state_machine=None, processors={'add': print})
@@ -140,7 +140,7 @@ async def test_errors_of_a_node_that_cannot_be_verified() -> None:
 
 
 async def test_replicas_count_for_no_majority_of_states() -> None:
-    async with Cluster('a', idle='rs') as cluster:
+    async with NodeCluster('a', idle='rs') as cluster:
         await cluster['a'].operations.attach_nodes(['memory://r', 'memory://s'], voter=False)
         for name in 'rs':
             cluster.ledgers[name].entries.append('wrong')

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.support.cluster import ELECTION_TIMEOUT, Cluster, delay, delay_reply, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT, NodeCluster, delay, delay_reply, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = [*in_virtual_time, needs_virtual_time]
@@ -23,7 +23,7 @@ async def test_cluster_forms_with_the_heartbeat_that_the_log_advises(
     seconds: float, caplog: pytest.LogCaptureFixture
 ) -> None:
     """seconds: the time until a reply arrives. Each peer is named once a minute."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         cluster.network.add(delay(seconds / 2))
         cluster.network.add(delay_reply(seconds / 2))
         for name in 'abc':
@@ -36,7 +36,7 @@ async def test_cluster_forms_with_the_heartbeat_that_the_log_advises(
     found = re.search(r'--heartbeat ([\d.]+)', texts[0])
     assert found is not None
     caplog.clear()
-    async with Cluster('', peers=urls_of('abc'), heartbeat=float(found[1])) as cluster:
+    async with NodeCluster('', peers=urls_of('abc'), heartbeat=float(found[1])) as cluster:
         cluster.network.add(delay(seconds / 2))
         cluster.network.add(delay_reply(seconds / 2))
         for name in 'abc':
@@ -52,7 +52,7 @@ async def test_cluster_forms_with_the_heartbeat_that_the_log_advises(
 async def test_reply_that_has_waited_for_a_connection_is_no_reason_for_a_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         rule = cluster.network.add(delay(3 * ELECTION_TIMEOUT))
         for name in 'ab':
             await cluster.make(name).start()
@@ -65,7 +65,7 @@ async def test_reply_that_has_waited_for_a_connection_is_no_reason_for_a_warning
 
 async def test_read_has_time_for_two_round_trips() -> None:
     """With five voters, the leader confirms a follower's read by a round of heartbeats."""
-    async with Cluster('abcde') as cluster:
+    async with NodeCluster('abcde') as cluster:
         await cluster['a'].execute('add', 'x')
         cluster.network.add(delay(0.7 * ELECTION_TIMEOUT))
         assert await cluster['b'].query('entries') == ['x']

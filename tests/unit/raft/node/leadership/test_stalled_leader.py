@@ -9,7 +9,7 @@ import pytest
 from consensual.machines import KeyValueStore
 from consensual.testing import Simulation
 from tests.support.blockable_loop import BlockableLoop, loop  # noqa: F401 - a fixture
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 
 WARNING = 'its event loop was blocked'
 
@@ -41,7 +41,7 @@ def test_harmless_stall_is_not_blamed_for_the_next_election(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def run() -> None:
-        async with Cluster() as cluster:
+        async with NodeCluster() as cluster:
             loop.block(2)
             await asyncio.sleep(0.01)
             if end == 'transfer':

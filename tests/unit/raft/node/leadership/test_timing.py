@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from consensual.raft import MessageKind
-from tests.support.cluster import HEARTBEAT, Cluster, urls_of
+from tests.support.cluster import HEARTBEAT, NodeCluster, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -20,7 +20,7 @@ async def test_dead_leader_is_replaced_after_the_election_timeout(
     The actual one is drawn at random, and is up to twice as long.
     """
     limit = 5 * heartbeat if timeout is None else timeout
-    async with Cluster('abc', heartbeat=heartbeat, election_timeout=timeout) as cluster:
+    async with NodeCluster('abc', heartbeat=heartbeat, election_timeout=timeout) as cluster:
         await cluster.until_equal()
         rest = [cluster.name_of(node) for node in cluster.followers]
         loop = asyncio.get_running_loop()
@@ -36,7 +36,7 @@ async def test_dead_leader_is_replaced_after_the_election_timeout(
 @pytest.mark.more
 async def test_idle_cluster_sends_only_heartbeats() -> None:
     """§5.2: the leader sends one per interval to each follower. Its term and log do not change."""
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         await cluster['d'].start()
         await cluster.until_equal('abc')
         status = cluster.leader.status
@@ -50,7 +50,7 @@ async def test_idle_cluster_sends_only_heartbeats() -> None:
 
 
 async def test_cluster_of_one_sends_no_messages() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await cluster['a'].execute('add', 1)
         await asyncio.sleep(60)
         assert cluster.network.sent.total() == 0
@@ -58,7 +58,7 @@ async def test_cluster_of_one_sends_no_messages() -> None:
 
 
 async def test_detached_node_sends_and_receives_no_messages() -> None:
-    async with Cluster('abc', heartbeat=0.5) as cluster:
+    async with NodeCluster('abc', heartbeat=0.5) as cluster:
         assert await cluster['c'].detach() is None
         await asyncio.sleep(2.5)  # an election timeout
         before = cluster.network.sent.copy()
@@ -71,7 +71,7 @@ async def test_detached_node_sends_and_receives_no_messages() -> None:
 @pytest.mark.more
 async def test_detaching_the_leader_fails_no_command_on_other_nodes() -> None:
     """§6: a removed leader leads until the new configuration is committed, and then hands over."""
-    async with Cluster('abcd') as cluster:
+    async with NodeCluster('abcd') as cluster:
         calls = []
 
         async def write() -> None:

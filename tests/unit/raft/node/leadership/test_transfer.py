@@ -8,7 +8,15 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, cut, hang, names_of, url_of
+from tests.support.cluster import (
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    NodeCluster,
+    cut,
+    hang,
+    names_of,
+    url_of,
+)
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -18,7 +26,7 @@ pytestmark = in_virtual_time
 @pytest.mark.parametrize('target', 'bc')
 async def test_transfer_makes_the_given_node_leader(caller: str, target: str) -> None:
     """Any member can be called. The call returns when that member knows the new leader."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         assert cluster.leader is cluster['a']
         term = cluster['a'].status.term
         loop = asyncio.get_running_loop()
@@ -34,7 +42,7 @@ async def test_transfer_makes_the_given_node_leader(caller: str, target: str) ->
 
 @pytest.mark.parametrize('caller', 'abc')
 async def test_transfer_without_a_target_makes_another_voter_leader(caller: str) -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         old = cluster.leader
         assert await cluster[caller].transfer_leadership() is None
         await cluster.until_led('abc')
@@ -43,7 +51,7 @@ async def test_transfer_without_a_target_makes_another_voter_leader(caller: str)
 
 
 async def test_transfer_without_a_target_avoids_voters_that_do_not_reply() -> None:
-    async with Cluster('abcde') as cluster:
+    async with NodeCluster('abcde') as cluster:
         leader = cluster.leader
         silent = [cluster.name_of(node) for node in cluster.followers[:2]]
         cluster.network.cut_off(*silent, fault=hang)
@@ -57,7 +65,7 @@ async def test_transfer_without_a_target_avoids_voters_that_do_not_reply() -> No
 @pytest.mark.parametrize('caller', 'ab')
 async def test_transfer_to_a_node_that_is_not_a_voter_fails(caller: str) -> None:
     """The error names the node, and the leader does not change."""
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         text = await cluster[caller].transfer_leadership(url_of('d'))
         assert 'd' in str(text).split()
         assert 'voter' in str(text) or 'member' in str(text)
@@ -67,7 +75,7 @@ async def test_transfer_to_a_node_that_is_not_a_voter_fails(caller: str) -> None
 @pytest.mark.parametrize('caller', 'ab')
 async def test_transfer_to_the_leader_itself_changes_nothing(caller: str) -> None:
     """There is no election, so the term remains the same."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         term = cluster['a'].status.term
         assert await cluster[caller].transfer_leadership(url_of('a')) is None
         assert (cluster.leader, cluster['a'].status.term) == (cluster['a'], term)
@@ -76,7 +84,7 @@ async def test_transfer_to_the_leader_itself_changes_nothing(caller: str) -> Non
 
 async def test_transfer_to_the_known_leader_fails_on_a_node_that_is_cut_off() -> None:
     """There may be a new leader that the node does not know."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         assert cluster['c'].status.leader == url_of('a')
         cluster.network.cut_off('c')
         assert await cluster['c'].transfer_leadership(url_of('a')) is not None
@@ -86,7 +94,7 @@ async def test_transfer_to_the_known_leader_fails_on_a_node_that_is_cut_off() ->
 
 async def test_transfer_in_a_cluster_of_one_fails() -> None:
     """The node remains leader."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         text = await cluster['a'].transfer_leadership()
         assert text is not None
         assert 'no other voter' in text
@@ -98,7 +106,7 @@ async def test_transfer_to_an_unreachable_voter_fails_within_two_election_timeou
     fault: Any,
 ) -> None:
     """After the failure, the old leader accepts commands again."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off('c', fault=fault)
         loop = asyncio.get_running_loop()
         for caller in 'ab':
@@ -112,7 +120,7 @@ async def test_transfer_to_an_unreachable_voter_fails_within_two_election_timeou
 
 async def test_transfer_fails_if_there_is_no_leader() -> None:
     """The call takes two election timeouts at most."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off(*'abc')
         await cluster.until(lambda: cluster['b'].status.leader is None)
         loop = asyncio.get_running_loop()
@@ -123,7 +131,7 @@ async def test_transfer_fails_if_there_is_no_leader() -> None:
 
 async def test_commands_during_transfers_are_applied_once() -> None:
     """The leader refuses commands during a transfer. The nodes send them again."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         calls = [
             asyncio.create_task(cluster['abc'[number % 3]].execute('add', number))
             for number in range(300)
@@ -140,7 +148,7 @@ async def test_commands_during_transfers_are_applied_once() -> None:
 
 async def test_concurrent_transfers_both_return() -> None:
     """The targets differ. At least one transfer succeeds."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         texts = await asyncio.gather(
             cluster['a'].transfer_leadership(url_of('b')),
             cluster['a'].transfer_leadership(url_of('c')),
@@ -151,6 +159,6 @@ async def test_concurrent_transfers_both_return() -> None:
 
 
 async def test_target_that_is_not_a_url_is_refused() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         text = await cluster['a'].transfer_leadership(1)  # type: ignore[arg-type]
         assert 'pass a URL' in str(text)

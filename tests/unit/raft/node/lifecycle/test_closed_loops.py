@@ -16,7 +16,7 @@ from consensual.storage import MemoryStorage
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.blockable_loop import loop as loop  # noqa: PLC0414 - a fixture
 from tests.support.blockable_loop import second_loop as second_loop  # noqa: PLC0414
-from tests.support.cluster import ELECTION_TIMEOUT, Cluster, Ledger
+from tests.support.cluster import ELECTION_TIMEOUT, Ledger, NodeCluster
 
 
 def test_node_continues_on_another_loop_and_applies_each_command_once(
@@ -24,7 +24,7 @@ def test_node_continues_on_another_loop_and_applies_each_command_once(
 ) -> None:
     """The loop is closed between two commands. The node continues with the next command."""
     storage = MemoryStorage()
-    cluster = Cluster('', storage=storage)
+    cluster = NodeCluster('', storage=storage)
     ledger = Ledger()
     has_begun = asyncio.Event()
 
@@ -74,7 +74,7 @@ def test_node_cannot_restart_if_its_loop_was_closed_within_a_processor(
         await asyncio.sleep(ELECTION_TIMEOUT)
         applied.append(parameters)
 
-    node = Cluster('').make('a', processors={'slow': slow})
+    node = NodeCluster('').make('a', processors={'slow': slow})
 
     async def start_command() -> asyncio.Task[Any]:
         assert await node.solo() is None
@@ -99,7 +99,7 @@ def test_call_that_waited_on_a_closed_loop_is_dropped_without_an_error(
     loop: BlockableLoop, second_loop: BlockableLoop
 ) -> None:
     """The garbage collector ends its coroutine, which must not use the loop then."""
-    node = Cluster('').make('a', state_machine=Ledger())
+    node = NodeCluster('').make('a', state_machine=Ledger())
     assert loop.run_until_complete(node.solo()) is None
     call = loop.create_task(node.verify())
     loop.call_soon(loop.stop)

@@ -7,7 +7,7 @@ import pytest
 
 from consensual.raft.errors import InvariantViolated, ProcessorFailed
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster
 from tests.support.marks import in_virtual_time
 from tests.support.storages import Gate
 
@@ -25,7 +25,7 @@ async def test_node_stops_if_a_running_command_is_cancelled(
     async def slow(_: Any) -> None:
         await asyncio.sleep(ELECTION_TIMEOUT)
 
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         before = asyncio.all_tasks()
         node = cluster.make('a', processors={'slow': slow})
         assert await node.solo() is None
@@ -56,7 +56,7 @@ async def test_node_stops_if_a_command_is_cancelled_before_it_is_awaited() -> No
         loop.call_soon(cancel_all)
         return loop.create_future()
 
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         before = asyncio.all_tasks()
         node = cluster.make('a', processors={'begin': begin})
         assert await node.solo() is None
@@ -73,7 +73,7 @@ async def test_node_cannot_restart_if_it_applied_more_than_it_stored() -> None:
     fails.
     """
     gate = Gate()
-    async with Cluster('abc', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
+    async with NodeCluster('abc', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
         node = cluster['a']
         assert await node.execute('add', 0) == 1
         cluster.before_stop = gate.open.set
@@ -95,7 +95,7 @@ async def test_node_cannot_restart_if_its_storage_was_erased_meanwhile() -> None
     A program may delete the files of a node that it has stopped, and start the same object again.
     """
     storage = MemoryStorage()
-    async with Cluster('a', storage=storage) as cluster:
+    async with NodeCluster('a', storage=storage) as cluster:
         node = cluster['a']
         assert await node.execute('add', 'old') == 1
         await node.stop()
@@ -117,7 +117,7 @@ async def test_command_that_asks_for_too_much_memory_fails_alone(is_async: bool)
     async def pad_later(count: int) -> int:
         return pad(count)
 
-    async with Cluster('ab', processors={'pad': pad_later if is_async else pad}) as cluster:
+    async with NodeCluster('ab', processors={'pad': pad_later if is_async else pad}) as cluster:
         with pytest.raises(ProcessorFailed, match='MemoryError'):
             await cluster['a'].execute('pad', 10**18)
         assert await cluster['b'].execute('pad', 1) == 1

@@ -7,7 +7,7 @@ from typing import Any
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.blockable_loop import loop as loop  # noqa: PLC0414
 from tests.support.blockable_loop import second_loop as second_loop  # noqa: PLC0414
-from tests.support.cluster import HEARTBEAT, Cluster, jitter
+from tests.support.cluster import HEARTBEAT, NodeCluster, jitter
 
 
 def test_runs_with_the_same_seeds_are_identical(
@@ -21,7 +21,7 @@ def test_runs_with_the_same_seeds_are_identical(
 
     async def run() -> list[Any]:
         trace = []
-        async with Cluster('abc') as cluster:
+        async with NodeCluster('abc') as cluster:
             cluster.network.add(jitter(Random(5), HEARTBEAT / 3))
             began = asyncio.get_running_loop().time()
             for _ in range(3):

@@ -14,8 +14,8 @@ from consensual.storage import MemoryStorage
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Cluster,
     Deliver,
+    NodeCluster,
     hang,
     join,
     url_of,
@@ -41,7 +41,7 @@ class StorageThatClosesSlowly(MemoryStorage):
 async def test_stop_completes_all_writes_first() -> None:
     """All commands that were applied are stored, also those that only this node still has."""
     gate = Gate()
-    async with Cluster('', idle='bcd') as cluster:
+    async with NodeCluster('', idle='bcd') as cluster:
         node = cluster.make('a', storage=MemoryStorage(durable_after=gate))
         await join(cluster, 'abc')
         cluster.before_stop = gate.open.set
@@ -70,7 +70,7 @@ async def test_write_that_fails_during_stop_shuts_the_node_down_only_once() -> N
     """A `start` that is called meanwhile waits until the shutdown is complete."""
     gate = Gate()
     storage = StorageThatClosesSlowly(durable_after=gate)
-    async with Cluster('abc', storages={'a': storage}) as cluster:
+    async with NodeCluster('abc', storages={'a': storage}) as cluster:
         node = cluster['a']
         cluster.before_stop = gate.open.set
         fault = cluster.network.add(hang, sender='a')
@@ -113,7 +113,7 @@ async def test_stop_does_not_wait_for_a_sender_that_ignores_cancellation() -> No
         in_progress['c'] -= 1
         raise asyncio.CancelledError
 
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.before_stop = may_return.set
         cluster.network.add(ignore, sender='a', receiver='c')
         await asyncio.sleep(60)
@@ -132,7 +132,7 @@ async def test_stop_fails_calls_that_wait_for_the_start() -> None:
         async for _ in node.watch():
             pass
 
-    async with Cluster('a', storage=storage) as cluster:
+    async with NodeCluster('a', storage=storage) as cluster:
         node = cluster['a']
         await node.stop()
         starting = asyncio.create_task(node.start())
@@ -156,7 +156,7 @@ async def test_stop_fails_calls_that_wait_for_the_start() -> None:
 
 async def test_node_can_start_after_a_start_that_failed_during_stop() -> None:
     storage = FaultyStorage(load_delay=1)
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         node = cluster.make('a', storage=storage)
         storage.load_error = OSError('io')
         starting = asyncio.create_task(node.start())
@@ -172,7 +172,7 @@ async def test_node_can_start_after_a_start_that_failed_during_stop() -> None:
 
 async def test_node_can_start_and_stop_after_its_first_start_was_cancelled() -> None:
     """A program may cancel all of its tasks before the one that starts the node has begun."""
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         before = asyncio.all_tasks()
         node = cluster.make('a')
         starting = asyncio.create_task(node.start())
@@ -190,7 +190,7 @@ async def test_stop_can_be_repeated_after_its_tasks_were_cancelled(have_all_ende
 
     Concurrent calls share one shutdown. Cancelling one call must not cancel the others.
     """
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         before = asyncio.all_tasks()
         node = cluster.leader
         stopping = asyncio.create_task(node.stop())

@@ -14,7 +14,15 @@ from consensual.raft.core.messages import MessageKind
 from consensual.raft.errors import ClusterForming, InvalidParameters, NotMember
 from consensual.raft.interfaces import SharesDirectory
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, Cluster, cut, delay, names_of, url_of, urls_of
+from tests.support.cluster import (
+    ELECTION_TIMEOUT,
+    NodeCluster,
+    cut,
+    delay,
+    names_of,
+    url_of,
+    urls_of,
+)
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -24,14 +32,14 @@ REASON = '(no receiver is running at memory://c)'
 """Why the in-memory transport cannot reach the node c."""
 
 
-async def start(cluster: Cluster, names: str) -> None:
+async def start(cluster: NodeCluster, names: str) -> None:
     """Create and start nodes with the cluster's list of peers."""
     for name in names:
         await cluster.make(name).start()
 
 
 async def test_nodes_with_the_same_peers_form_a_cluster() -> None:
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         await start(cluster, 'cba')
         assert await cluster['b'].execute('add', 'x') == 1
         assert names_of(cluster['c'].status.voters) == 'abc'
@@ -42,7 +50,7 @@ async def test_start_logs_causes_only_if_the_wait_lasts_and_no_line_twice(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level('INFO')
-    async with Cluster('', peers=urls_of('ac')) as cluster:
+    async with NodeCluster('', peers=urls_of('ac')) as cluster:
         await start(cluster, 'a')
         await asyncio.sleep(25)
         assert caplog.messages == ['a is waiting for c']
@@ -71,7 +79,7 @@ class StorageBesideEmptyFiles(MemoryStorage, SharesDirectory):
 async def test_healthy_start_blames_no_node_that_checks_the_files_of_its_peers(
     name: str, files: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         storages = {name: StorageBesideEmptyFiles(files)}
         nodes = [cluster.make(each, storage=storages.get(each)) for each in 'ab']
         await asyncio.gather(*(node.start() for node in nodes))
@@ -82,7 +90,7 @@ async def test_healthy_start_blames_no_node_that_checks_the_files_of_its_peers(
 async def test_start_names_only_the_late_node_while_another_waits_to_check_its_file(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         nodes = cluster.make('a'), cluster.make('b', storage=StorageBesideEmptyFiles('c'))
         await asyncio.gather(*(node.start() for node in nodes))
         await asyncio.sleep(20)
@@ -94,7 +102,7 @@ async def test_start_names_only_the_late_node_while_another_waits_to_check_its_f
 async def test_node_without_a_list_of_peers_is_still_named(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         await cluster.make('b', peers=()).start()
         await start(cluster, 'a')
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
@@ -103,14 +111,14 @@ async def test_node_without_a_list_of_peers_is_still_named(
 
 
 async def test_single_peer_forms_a_cluster_at_once() -> None:
-    async with Cluster('', peers=urls_of('a')) as cluster:
+    async with NodeCluster('', peers=urls_of('a')) as cluster:
         await start(cluster, 'a')
         assert await cluster['a'].execute('add', 'x', timeout=ELECTION_TIMEOUT) == 1
 
 
 async def test_commands_and_reads_wait_for_the_last_node() -> None:
     """A call that times out is not applied, and its error names the missing node."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         await start(cluster, 'ab')
         with pytest.raises(ClusterForming, match='c does not reply'):
             await cluster['b'].execute('add', 'too early')
@@ -126,7 +134,7 @@ async def test_commands_and_reads_wait_for_the_last_node() -> None:
 
 async def test_calls_wait_for_the_next_cluster_if_the_first_one_is_lost() -> None:
     """The founder a loses its disk before c has joined. So b starts again, in another cluster."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         cluster.network.add(cut, receiver='c', kinds=[MessageKind.APPEND_ENTRIES])
         await start(cluster, 'abc')
         await asyncio.sleep(5 * ELECTION_TIMEOUT)
@@ -144,7 +152,7 @@ async def test_calls_wait_for_the_next_cluster_if_the_first_one_is_lost() -> Non
 
 
 async def test_node_with_data_ignores_its_peers() -> None:
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         await start(cluster, 'ab')
         assert await cluster['a'].execute('add', 'x') == 1
         await cluster.recover('a', peers=urls_of('acd')).start()
@@ -153,7 +161,7 @@ async def test_node_with_data_ignores_its_peers() -> None:
 
 async def test_founder_that_lost_its_data_joins_the_others_again() -> None:
     """The founder founds no second cluster, although it has the smallest id and an empty disk."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         await start(cluster, 'abc')
         assert await cluster['b'].execute('add', 'x') == 1
         cluster_id = cluster['b'].status.cluster_id
@@ -166,7 +174,7 @@ async def test_founder_that_lost_its_data_joins_the_others_again() -> None:
 
 async def test_founder_that_missed_the_founding_joins_the_cluster_of_the_others() -> None:
     """The founder a crashed before the others joined it, and they were restarted without a."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         # Node a founds the cluster. It cannot attach b and c, because that begins with an INQUIRE.
         cluster.network.add(cut, kinds=[MessageKind.INQUIRE])
         await start(cluster, 'abc')
@@ -184,7 +192,7 @@ async def test_founder_that_missed_the_founding_joins_the_cluster_of_the_others(
 
 
 async def test_node_that_was_added_to_the_list_joins_the_cluster() -> None:
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         await start(cluster, 'abc')
         assert await cluster['a'].execute('add', 'x') == 1
         await cluster.make('d', peers=urls_of('abcd')).start()
@@ -194,7 +202,7 @@ async def test_node_that_was_added_to_the_list_joins_the_cluster() -> None:
 
 @needs_virtual_time
 async def test_detached_node_does_not_join_again_until_it_is_attached() -> None:
-    async with Cluster('', peers=urls_of('abc'), heartbeat=0.5) as cluster:
+    async with NodeCluster('', peers=urls_of('abc'), heartbeat=0.5) as cluster:
         await start(cluster, 'abc')
         assert await cluster['a'].execute('add', 'x') == 1
         assert await cluster['a'].detach_nodes(urls_of('c')) is None
@@ -212,7 +220,7 @@ async def test_detached_node_does_not_join_again_until_it_is_attached() -> None:
 
 async def test_nodes_that_an_operator_reset_found_no_second_cluster() -> None:
     """The cluster has moved from a and b to c and d. The old nodes still run, with their list."""
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         await start(cluster, 'ab')
         assert await cluster['a'].execute('add', 'x') == 1
         for name in 'cd':
@@ -229,7 +237,7 @@ async def test_nodes_that_an_operator_reset_found_no_second_cluster() -> None:
 
 async def test_detached_node_does_not_join_the_cluster_of_a_node_that_went_solo() -> None:
     """Node b is lost for ever, so a goes solo. That must not bring back c."""
-    async with Cluster('', peers=urls_of('abc'), heartbeat=0.5) as cluster:
+    async with NodeCluster('', peers=urls_of('abc'), heartbeat=0.5) as cluster:
         await start(cluster, 'abc')
         assert await cluster['a'].execute('add', 'x') == 1
         assert await cluster['a'].detach_nodes(urls_of('c')) is None
@@ -242,7 +250,7 @@ async def test_detached_node_does_not_join_the_cluster_of_a_node_that_went_solo(
 
 
 async def test_node_that_never_comes_can_be_detached() -> None:
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         await start(cluster, 'abc')
         await cluster.until(lambda: cluster['a'].status.role == 'leader')
         cluster.crash('c')
@@ -252,7 +260,7 @@ async def test_node_that_never_comes_can_be_detached() -> None:
 
 
 async def test_nodes_of_two_clusters_are_not_joined() -> None:
-    async with Cluster('ab', idle='c') as cluster:
+    async with NodeCluster('ab', idle='c') as cluster:
         assert await cluster['c'].solo() is None
         node = cluster.make('d', peers=urls_of('acd'))
         await node.start()
@@ -264,7 +272,7 @@ async def test_nodes_of_two_clusters_are_not_joined() -> None:
 
 
 async def test_different_lists_are_reported_and_found_no_cluster() -> None:
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         await cluster.make('a', peers=urls_of('ab')).start()
         await cluster.make('b', peers=urls_of('abc')).start()
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
@@ -274,7 +282,7 @@ async def test_different_lists_are_reported_and_found_no_cluster() -> None:
 
 async def test_wrong_address_in_the_list_is_reported() -> None:
     """The node at the address of b is another one. It runs, so "does not reply" would be wrong."""
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         await start(cluster, 'a')
         other = cluster.make('c', peers=())
         await other.start()
@@ -287,7 +295,7 @@ async def test_wrong_address_in_the_list_is_reported() -> None:
 
 async def test_obstacles_do_not_change_while_a_node_waits_for_replies() -> None:
     """The status changes only when each of the other nodes has replied or timed out."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         cluster.network.add(delay(ELECTION_TIMEOUT / 4))
         await start(cluster, 'ab')
         await asyncio.sleep(5 * ELECTION_TIMEOUT)
@@ -298,7 +306,7 @@ async def test_obstacles_do_not_change_while_a_node_waits_for_replies() -> None:
 
 async def test_node_says_that_it_waits_for_the_founder() -> None:
     """Node b gets all replies. But a does not, so a cannot found the cluster."""
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         cluster.network.split('a', 'c')
         await start(cluster, 'abc')
         with pytest.raises(ClusterForming, match='a has not founded the cluster yet'):
@@ -307,7 +315,7 @@ async def test_node_says_that_it_waits_for_the_founder() -> None:
 
 async def test_detached_node_with_data_waits_for_nothing() -> None:
     """The node does not ask the others, so its status must not say that they do not reply."""
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         await start(cluster, 'ab')
         assert await cluster['b'].execute('add', 'x') == 1
         assert await cluster['a'].detach_nodes(urls_of('b')) is None
@@ -319,7 +327,7 @@ async def test_detached_node_with_data_waits_for_nothing() -> None:
 
 async def test_node_must_be_one_of_its_peers() -> None:
     with pytest.raises(InvalidParameters, match='a is not among them'):
-        Cluster().make('a', peers=urls_of('bc'))
+        NodeCluster().make('a', peers=urls_of('bc'))
 
 
 @pytest.mark.parametrize(('path', 'warnings'), [('', 0), ('/', 0), ('/second', 1)])
@@ -327,20 +335,20 @@ async def test_different_peers_with_one_host_and_port_get_a_warning(
     caplog: pytest.LogCaptureFixture, path: str, warnings: int
 ) -> None:
     (url,) = urls_of('a')
-    Cluster().make('a', peers=[url, f'{url}{path}'])
+    NodeCluster().make('a', peers=[url, f'{url}{path}'])
     assert caplog.text.count('the same node') == warnings
 
 
 async def test_solo_ends_the_founding() -> None:
     """A node that goes solo leads an open cluster of its own."""
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         await start(cluster, 'a')
         assert await cluster['a'].solo() is None
         assert await cluster['a'].execute('add', 'x') == 1
 
 
 async def test_upgrade_waits_for_the_last_node_and_names_it() -> None:
-    async with Cluster('', peers=urls_of('abc')) as cluster:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
         await start(cluster, 'ab')
         async with asyncio.timeout(3):
             with pytest.raises(ClusterForming, match='c does not reply'):

@@ -9,7 +9,7 @@ from yarl import URL
 
 from consensual.raft import MessageKind, Stored
 from consensual.raft.errors import ClusterForming, InvalidParameters, StorageFailed
-from tests.support.cluster import Cluster, cut, delay, names_of, url_of, urls_of
+from tests.support.cluster import NodeCluster, cut, delay, names_of, url_of, urls_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
 
@@ -23,12 +23,12 @@ def answering(names: Iterable[str]) -> Callable[[], Awaitable[list[URL]]]:
     return find
 
 
-async def start(cluster: Cluster, names: str, **options: Any) -> None:
+async def start(cluster: NodeCluster, names: str, **options: Any) -> None:
     for name in names:
         await cluster.make(name, **options).start()
 
 
-async def until_voters(cluster: Cluster, names: str) -> None:
+async def until_voters(cluster: NodeCluster, names: str) -> None:
     def has_them() -> bool:
         statuses = [cluster[name].status for name in names]
         return all(
@@ -39,14 +39,14 @@ async def until_voters(cluster: Cluster, names: str) -> None:
 
 
 async def test_new_node_joins_by_a_member_that_is_not_the_leader() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await start(cluster, 'd', peers=urls_of('cd'))
         await until_voters(cluster, 'abcd')
 
 
 async def test_cluster_forms_once_the_lookup_has_the_expected_number() -> None:
     answer = ['a', 'b']
-    async with Cluster('', peers=answering(answer), expect=3) as cluster:
+    async with NodeCluster('', peers=answering(answer), expect=3) as cluster:
         await start(cluster, 'abc')
         await asyncio.sleep(10)
         assert 'only 2 of the 3 expected' in cluster['a'].status.obstacles[0]
@@ -59,7 +59,7 @@ async def test_cluster_forms_once_the_lookup_has_the_expected_number() -> None:
     [('abcd', 'only 3 voters are expected'), ('a', 'only 1 of'), ('', 'only 0 of')],
 )
 async def test_no_cluster_forms_from_another_number_of_addresses(answer: str, reason: str) -> None:
-    async with Cluster('', peers=answering(answer), expect=3) as cluster:
+    async with NodeCluster('', peers=answering(answer), expect=3) as cluster:
         await start(cluster, 'abcd')
         await asyncio.sleep(10)
         assert {node.status.cluster_id for node in cluster.nodes.values()} == {None}
@@ -67,7 +67,7 @@ async def test_no_cluster_forms_from_another_number_of_addresses(answer: str, re
 
 
 async def test_node_that_the_lookup_lacks_does_not_bootstrap() -> None:
-    async with Cluster('', peers=answering('b'), expect=1) as cluster:
+    async with NodeCluster('', peers=answering('b'), expect=1) as cluster:
         await start(cluster, 'a')
         await asyncio.sleep(10)
         assert 'a is not among the peers' in cluster['a'].status.obstacles[0]
@@ -81,7 +81,7 @@ async def test_failed_lookup_is_logged_once_and_repeated(caplog: pytest.LogCaptu
             raise failures.pop()
         return urls_of('a')
 
-    async with Cluster('', peers=find, expect=1) as cluster:
+    async with NodeCluster('', peers=find, expect=1) as cluster:
         await start(cluster, 'a')
         await until_voters(cluster, 'a')
         assert caplog.text.count('no such name') == 1
@@ -95,7 +95,7 @@ async def test_lookups_share_a_task() -> None:
         tasks.append(asyncio.current_task())
         return urls_of('a')
 
-    async with Cluster('', peers=find, expect=1) as cluster:
+    async with NodeCluster('', peers=find, expect=1) as cluster:
         await start(cluster, 'a')
         await asyncio.sleep(15)
     assert len(tasks) > 2
@@ -112,7 +112,7 @@ async def test_late_cancellation_neither_ends_the_lookups_nor_repeats_their_warn
         asyncio.get_running_loop().call_later(0.05, tasks[-1].cancel)
         raise OSError('no such name')
 
-    async with Cluster('', peers=find, expect=1) as cluster:
+    async with NodeCluster('', peers=find, expect=1) as cluster:
         await start(cluster, 'a')
         await asyncio.sleep(10)
     assert 9 <= len(tasks) <= 11
@@ -120,7 +120,7 @@ async def test_late_cancellation_neither_ends_the_lookups_nor_repeats_their_warn
 
 
 async def test_silent_voter_is_removed_only_if_the_expected_number_remains() -> None:
-    async with Cluster('abc', expect=3, remove_after=5.0) as cluster:
+    async with NodeCluster('abc', expect=3, remove_after=5.0) as cluster:
         cluster.crash('c')
         await asyncio.sleep(20)
         assert names_of(cluster['a'].status.voters) == 'abc'
@@ -129,7 +129,7 @@ async def test_silent_voter_is_removed_only_if_the_expected_number_remains() -> 
 
 
 async def test_voter_is_removed_no_sooner_than_after_that_time() -> None:
-    async with Cluster('abcde', expect=3, remove_after=5.0) as cluster:
+    async with NodeCluster('abcde', expect=3, remove_after=5.0) as cluster:
         cluster.crash('d')
         cluster.crash('e')
         await asyncio.sleep(4.5)
@@ -139,14 +139,14 @@ async def test_voter_is_removed_no_sooner_than_after_that_time() -> None:
 
 @pytest.mark.more
 async def test_nothing_is_removed_without_the_option() -> None:
-    async with Cluster('abcd', expect=3) as cluster:
+    async with NodeCluster('abcd', expect=3) as cluster:
         cluster.crash('d')
         await asyncio.sleep(60)
         assert names_of(cluster['a'].status.voters) == 'abcd'
 
 
 async def test_removed_node_stays_out_but_a_new_one_at_its_address_joins() -> None:
-    async with Cluster('abcd', expect=3, remove_after=2.0) as cluster:
+    async with NodeCluster('abcd', expect=3, remove_after=2.0) as cluster:
         cluster.network.cut_off('d')
         await until_voters(cluster, 'abc')
         term = cluster['a'].term
@@ -172,11 +172,11 @@ async def test_removed_node_stays_out_but_a_new_one_at_its_address_joins() -> No
 )
 async def test_unsafe_settings_are_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidParameters):
-        Cluster('').make('a', **options)
+        NodeCluster('').make('a', **options)
 
 
 async def make_backup() -> Stored:
-    async with Cluster('x') as old:
+    async with NodeCluster('x') as old:
         await old['x'].execute('add', 'kept')
         return await old['x'].operations.back_up()
 
@@ -188,7 +188,7 @@ async def test_one_peer_restores_the_backup_and_only_in_a_new_cluster() -> None:
         loads.append(1)
         return backup
 
-    async with Cluster('', peers=urls_of('abc'), load_backup=load) as cluster:
+    async with NodeCluster('', peers=urls_of('abc'), load_backup=load) as cluster:
         await start(cluster, 'abc')
         await until_voters(cluster, 'abc')
         await cluster['b'].execute('add', 'new')
@@ -199,7 +199,7 @@ async def test_one_peer_restores_the_backup_and_only_in_a_new_cluster() -> None:
 
 
 async def test_no_empty_cluster_forms_if_one_peer_has_a_backup() -> None:
-    async with Cluster('', peers=urls_of('ab')) as cluster:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster:
         await start(cluster, 'a')
         await start(cluster, 'b', load_backup=make_backup)
         await asyncio.sleep(10)
@@ -210,7 +210,7 @@ async def test_backup_that_cannot_be_read_stops_the_node() -> None:
     async def load() -> Stored:
         raise StorageFailed('there is no file')
 
-    async with Cluster('', peers=[url_of('a')], load_backup=load) as cluster:
+    async with NodeCluster('', peers=[url_of('a')], load_backup=load) as cluster:
         await start(cluster, 'a')
         await cluster.until(lambda: cluster['a'].status.failure)
         assert 'there is no file' in str(cluster['a'].status.failure)
@@ -224,7 +224,9 @@ def loading(backup: Stored) -> Callable[[], Awaitable[Stored]]:
 
 
 async def test_restored_cluster_accepts_no_command_until_all_peers_are_voters() -> None:
-    async with Cluster('', peers=urls_of('abc'), load_backup=loading(await make_backup())) as new:
+    async with NodeCluster(
+        '', peers=urls_of('abc'), load_backup=loading(await make_backup())
+    ) as new:
         new.network.add(cut, receiver='c', kinds=[MessageKind.INSTALL_SNAPSHOT])
         await start(new, 'abc')
         with pytest.raises(ClusterForming):
@@ -239,7 +241,7 @@ async def test_restored_cluster_accepts_no_command_until_all_peers_are_voters() 
 @pytest.mark.parametrize('entries', range(1, 8))
 async def test_one_lost_disk_does_not_prevent_a_restore(lost: str, entries: int) -> None:
     backup = await make_backup()
-    async with Cluster('', peers=urls_of('abc'), load_backup=loading(backup)) as new:
+    async with NodeCluster('', peers=urls_of('abc'), load_backup=loading(backup)) as new:
         new.network.add(delay(0.03))
         await start(new, 'abc')
         await new.until(lambda: new['a'].status.last_index >= backup.snapshot.index + entries)
@@ -250,7 +252,9 @@ async def test_one_lost_disk_does_not_prevent_a_restore(lost: str, entries: int)
 
 
 async def test_restore_begins_again_if_its_node_is_lost_before_it_has_sent_the_backup() -> None:
-    async with Cluster('', peers=urls_of('abc'), load_backup=loading(await make_backup())) as new:
+    async with NodeCluster(
+        '', peers=urls_of('abc'), load_backup=loading(await make_backup())
+    ) as new:
         new.network.add(cut, kinds=[MessageKind.INSTALL_SNAPSHOT])
         await start(new, 'abc')
         await new.until(lambda: new['b'].status.cluster_id and new['c'].status.cluster_id)
@@ -261,7 +265,9 @@ async def test_restore_begins_again_if_its_node_is_lost_before_it_has_sent_the_b
 
 
 async def test_node_restores_again_after_it_has_given_up_its_first_cluster() -> None:
-    async with Cluster('', peers=urls_of('ab'), load_backup=loading(await make_backup())) as new:
+    async with NodeCluster(
+        '', peers=urls_of('ab'), load_backup=loading(await make_backup())
+    ) as new:
         new.network.add(delay(0.1))
         await start(new, 'ab')
         await new.until(lambda: len(new['a'].status.voters) == 2)
@@ -275,7 +281,7 @@ async def test_node_restores_again_after_it_has_given_up_its_first_cluster() -> 
 
 async def test_only_the_first_peer_needs_the_backup() -> None:
     backup = await make_backup()
-    async with Cluster('', peers=urls_of('ab')) as new:
+    async with NodeCluster('', peers=urls_of('ab')) as new:
         await start(new, 'a', load_backup=loading(backup))
         await start(new, 'b')
         assert await new['b'].query('entries', timeout=30) == ['kept']

@@ -13,8 +13,8 @@ from consensual.raft.errors import NotMember
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Cluster,
     Ledger,
+    NodeCluster,
     cut,
     names_of,
     urls_of,
@@ -27,7 +27,7 @@ pytestmark = in_virtual_time
 @pytest.mark.parametrize('by', 'abc')
 async def test_any_member_can_detach_a_follower(by: str) -> None:
     """The removed node keeps its history (docs/design.md §4, Membership)."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         assert cluster.leader is cluster['a']
         await cluster['a'].execute('add', 1)
         assert await cluster[by].detach_nodes(urls_of('c')) is None
@@ -44,7 +44,7 @@ async def test_any_member_can_detach_a_follower(by: str) -> None:
 @pytest.mark.parametrize('by', 'abc')
 async def test_leader_can_be_detached(by: str) -> None:
     """The leader leads until the new configuration is committed (§6), then it hands over."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         loop = asyncio.get_running_loop()
         began = loop.time()
         assert await cluster[by].detach_nodes(urls_of('a')) is None
@@ -59,7 +59,7 @@ async def test_leader_can_be_detached(by: str) -> None:
 
 async def test_live_voter_is_not_removed_just_after_another_one_has_crashed() -> None:
     """§6: the joint configuration would need the crashed node, and the cluster would stop."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster.until_equal()
         cluster.crash('c')
         assert await cluster['b'].detach() is not None
@@ -70,7 +70,7 @@ async def test_live_voter_is_not_removed_just_after_another_one_has_crashed() ->
 @pytest.mark.parametrize('by', 'ab')
 async def test_detaching_a_non_member_is_refused(by: str, names: str) -> None:
     """The error names it, and the other nodes in the call are not detached either."""
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         text = await cluster[by].detach_nodes(urls_of(names))
         assert names[-1] in str(text).split()
         assert 'not a member' in str(text)
@@ -80,7 +80,7 @@ async def test_detaching_a_non_member_is_refused(by: str, names: str) -> None:
 
 @pytest.mark.parametrize('names', ['a', 'ab', 'abc'])
 async def test_detaching_all_members_is_refused(names: str) -> None:
-    async with Cluster(names) as cluster:
+    async with NodeCluster(names) as cluster:
         text = await cluster[names[-1]].detach_nodes(urls_of(names))
         assert 'no voter left' in str(text)
         assert names_of(cluster.leader.status.voters) == names
@@ -90,7 +90,7 @@ async def test_detaching_all_members_is_refused(names: str) -> None:
 @pytest.mark.parametrize('name', 'abc')
 async def test_detach_removes_the_node_from_its_cluster(name: str) -> None:
     """The node keeps its history and its term, refuses calls, and gets no later commands."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         node = cluster[name]
         await node.execute('add', 1)
         term = node.status.term
@@ -113,7 +113,7 @@ async def test_detach_removes_the_node_from_its_cluster(name: str) -> None:
 
 async def test_detach_succeeds_if_a_voter_informs_the_node_of_its_removal() -> None:
     """The leader cannot reach it. After an error, a program might repeat `detach`: a reset."""
-    async with Cluster('abcd') as cluster:
+    async with NodeCluster('abcd') as cluster:
         assert await cluster['b'].execute('add', 1) == 1
         cluster.network.add(cut, sender='a', receiver='b', kinds=[MessageKind.APPEND_ENTRIES])
         assert await cluster['b'].detach() is None
@@ -122,7 +122,7 @@ async def test_detach_succeeds_if_a_voter_informs_the_node_of_its_removal() -> N
 
 
 async def test_last_member_can_detach_and_keeps_its_history() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         node = cluster['a']
         await node.execute('add', 1)
         last, term = node.status.last_index, node.status.term
@@ -137,7 +137,7 @@ async def test_last_member_can_detach_and_keeps_its_history() -> None:
 
 async def test_detach_of_a_detached_node_resets_it() -> None:
     """A reset erases the log, term, vote, snapshot, sessions and state (docs/design.md §2)."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         node = cluster['a']
         await node.execute('add', 1)
         assert await node.detach() is None
@@ -160,7 +160,7 @@ async def test_reset_waits_for_the_running_processor() -> None:
         await asyncio.sleep(2 * ELECTION_TIMEOUT)
         ledger.add(parameters)
 
-    async with Cluster('a', state_machine=ledger, processors={'slow': slow}) as cluster:
+    async with NodeCluster('a', state_machine=ledger, processors={'slow': slow}) as cluster:
         node = cluster['a']
         call = asyncio.create_task(node.enqueue('slow', 1))
         await asyncio.sleep(HEARTBEAT)
@@ -179,7 +179,7 @@ async def test_reset_node_does_not_use_its_old_session() -> None:
     Both logs have the same entries here, so in the new cluster, the old id is that of a session of
     another node.
     """
-    async with Cluster('', idle='cx') as cluster:
+    async with NodeCluster('', idle='cx') as cluster:
         for name in 'cx':
             assert await cluster[name].solo() is None
             assert await cluster[name].execute('add', f'{name}1') == 1
@@ -194,7 +194,7 @@ async def test_reset_node_does_not_use_its_old_session() -> None:
 
 
 async def test_reset_erases_the_storage() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         node = cluster['a']
         await node.execute('add', 1)
         await node.detach()
@@ -207,7 +207,7 @@ async def test_reset_erases_the_storage() -> None:
 
 async def test_node_can_be_reset_and_attached_repeatedly() -> None:
     """A reset node has a new incarnation, so for the cluster it is a new node (design §4)."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         for number in range(3):
             await cluster['a'].execute('add', number)
             assert await cluster['c'].detach() is None
@@ -222,7 +222,7 @@ async def test_node_can_be_reset_and_attached_repeatedly() -> None:
 
 async def test_concurrent_detaches_succeed_or_return_an_error() -> None:
     """All members call `detach` at the same time. Those that get an error stay in the cluster."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         texts = await asyncio.gather(*(cluster[name].detach() for name in 'abc'))
         assert None in texts
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
@@ -237,7 +237,7 @@ async def test_concurrent_detaches_succeed_or_return_an_error() -> None:
 @pytest.mark.more
 async def test_detach_without_a_majority_returns_an_error() -> None:
     """The removal may still be completed later."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         leader = cluster.leader
         name = cluster.name_of(leader)
         cluster.network.cut_off(name)
@@ -251,7 +251,7 @@ async def test_detach_without_a_majority_returns_an_error() -> None:
 
 async def test_detach_succeeds_although_the_leader_changes() -> None:
     """The old leader accepts the change at a higher index than the one at which it is completed."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['a'].execute('add', 0)
         await cluster.until_equal()
         cluster.network.cut_off('a')
@@ -269,7 +269,7 @@ async def test_detach_succeeds_although_the_leader_changes() -> None:
 
 async def test_last_voter_cannot_detach_while_a_node_is_being_attached() -> None:
     """The new node would belong to a cluster without a voter."""
-    async with Cluster('a', idle='d') as cluster:
+    async with NodeCluster('a', idle='d') as cluster:
         cluster.network.add(cut, sender='a', receiver='d', kinds=[MessageKind.APPEND_ENTRIES])
         change = asyncio.ensure_future(cluster['a'].attach_nodes(urls_of('d')))
         await cluster.until(lambda: cluster['a'].status.learners)

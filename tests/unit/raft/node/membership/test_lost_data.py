@@ -14,13 +14,13 @@ import pytest
 from consensual.http.rest.routes import why_not_ready
 from consensual.raft import NodeStatus
 from consensual.raft.errors import NotMember
-from tests.support.cluster import ELECTION_TIMEOUT, Cluster, names_of, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT, NodeCluster, names_of, urls_of
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
 
 
-def lose_data(cluster: Cluster, name: str) -> None:
+def lose_data(cluster: NodeCluster, name: str) -> None:
     """Crash a node, and create an empty one with the same URL."""
     cluster.crash(name)
     cluster.make(name)
@@ -35,7 +35,7 @@ async def test_voter_that_lost_its_data_is_readmitted_automatically(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """The new incarnation is added as a learner, and then replaces the old one as a voter."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         assert await cluster['a'].execute('add', 1) == 1
         leader = cluster.name_of(cluster.leader)
         lost = next(name for name in 'abc' if name != leader)
@@ -71,7 +71,7 @@ async def test_voter_that_lost_its_data_can_be_detached_and_attached_again(by: s
 
     The node opens a new session. In the old one, its command would get an earlier result.
     """
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         for number in range(10):
             assert await cluster['c'].execute('add', number) == number + 1
         lose_data(cluster, 'c')
@@ -92,7 +92,7 @@ async def test_node_with_old_data_refuses_calls_until_a_majority_readmits_it() -
     The node is not ready. Its errors say that it joins again once the others run. Afterwards, it
     has all acknowledged commands.
     """
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         assert await cluster['c'].execute('add', 'first') == 1
         old_copy = cluster.storages['c'].copy_after_crash()
         for number in range(5):

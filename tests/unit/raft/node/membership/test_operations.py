@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from consensual.raft import errors
-from tests.support.cluster import HEARTBEAT, Cluster, delay, url_of, urls_of
+from tests.support.cluster import HEARTBEAT, NodeCluster, delay, url_of, urls_of
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
 
@@ -15,7 +15,7 @@ pytestmark = in_virtual_time
 
 async def test_operations_return_when_they_are_complete() -> None:
     """The status shows the result as soon as the call returns."""
-    async with Cluster('', idle='abc') as cluster:
+    async with NodeCluster('', idle='abc') as cluster:
         await cluster['a'].operations.solo()
         await cluster['a'].operations.attach_nodes(urls_of('bc'))
         await cluster['b'].operations.transfer_leadership(url_of('b'))
@@ -25,7 +25,7 @@ async def test_operations_return_when_they_are_complete() -> None:
 
 
 async def test_refused_operations_raise_typed_errors() -> None:
-    async with Cluster('ab', idle='c') as cluster:
+    async with NodeCluster('ab', idle='c') as cluster:
         with pytest.raises(errors.AlreadyMember):
             await cluster['a'].operations.attach_nodes(urls_of('b'))
         with pytest.raises(errors.InvalidParameters):
@@ -43,7 +43,7 @@ async def test_refused_operations_raise_typed_errors() -> None:
 
 async def test_repeated_leave_erases_no_data() -> None:
     """`Node.detach` erases a node that has left. `leave` never does; only `reset` erases data."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         await cluster['a'].execute('add', 1)
         await cluster.until_equal()
         await cluster['b'].operations.leave()
@@ -56,7 +56,7 @@ async def test_repeated_leave_erases_no_data() -> None:
 
 async def test_member_cannot_be_reset() -> None:
     """The cluster relies on the log and the vote of each member."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         with pytest.raises(errors.AlreadyMember, match='b is a member of a cluster: detach it'):
             await cluster['b'].operations.reset()
         assert cluster['b'].status.role == 'follower'
@@ -67,7 +67,7 @@ ELECTION_TIMEOUT = 10 * HEARTBEAT
 
 @pytest.mark.parametrize('name', 'abc')
 async def test_member_refuses_a_reset_without_a_wait(name: str) -> None:
-    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+    async with NodeCluster(election_timeout=ELECTION_TIMEOUT) as cluster:
         await cluster[name].execute('add', 1)
         async with asyncio.timeout(HEARTBEAT / 2):
             with pytest.raises(errors.AlreadyMember, match=r'detach it first$'):
@@ -79,7 +79,7 @@ async def test_member_refuses_a_reset_without_a_wait(name: str) -> None:
 @pytest.mark.parametrize('removed', 'ac')
 async def test_node_can_be_reset_right_after_its_removal(caller: str, removed: str) -> None:
     """The removed node, which may be the leader a, hears of the commit later than the caller."""
-    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+    async with NodeCluster(election_timeout=ELECTION_TIMEOUT) as cluster:
         await cluster[removed].execute('add', 1)
         await cluster[caller].operations.detach_nodes(urls_of(removed))
         async with asyncio.timeout(ELECTION_TIMEOUT / 2):
@@ -90,7 +90,7 @@ async def test_node_can_be_reset_right_after_its_removal(caller: str, removed: s
 
 async def test_removed_node_behind_a_slow_link_can_be_reset() -> None:
     """Its log has nothing of the removal yet, so it looks like a stable member."""
-    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+    async with NodeCluster(election_timeout=ELECTION_TIMEOUT) as cluster:
         await cluster['c'].execute('add', 1)
         cluster.network.add(delay(2 * HEARTBEAT), receiver='c')
         await cluster['a'].operations.detach_nodes(urls_of('c'))
@@ -102,7 +102,7 @@ async def test_removed_node_behind_a_slow_link_can_be_reset() -> None:
 @pytest.mark.parametrize('seed', range(10))
 async def test_node_that_was_removed_while_it_was_cut_off_can_be_reset(seed: int) -> None:
     """The leader has stopped sending to it. It learns of its removal when it asks for votes."""
-    async with Cluster(election_timeout=ELECTION_TIMEOUT, random=Random(seed)) as cluster:
+    async with NodeCluster(election_timeout=ELECTION_TIMEOUT, random=Random(seed)) as cluster:
         await cluster['c'].execute('add', 1)
         cluster.network.cut_off('c')
         await cluster['a'].operations.detach_nodes(urls_of('c'))
@@ -114,7 +114,7 @@ async def test_node_that_was_removed_while_it_was_cut_off_can_be_reset(seed: int
 
 
 async def test_node_that_reaches_no_leader_refuses_a_reset_after_two_election_timeouts() -> None:
-    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+    async with NodeCluster(election_timeout=ELECTION_TIMEOUT) as cluster:
         await cluster['c'].execute('add', 1)
         cluster.network.cut_off('c')
         clock = asyncio.get_running_loop().time
@@ -126,7 +126,7 @@ async def test_node_that_reaches_no_leader_refuses_a_reset_after_two_election_ti
 
 
 async def test_node_that_stops_while_a_reset_waits_keeps_its_data() -> None:
-    async with Cluster(election_timeout=ELECTION_TIMEOUT) as cluster:
+    async with NodeCluster(election_timeout=ELECTION_TIMEOUT) as cluster:
         await cluster['c'].execute('add', 1)
         cluster.network.cut_off('c')
         reset = asyncio.create_task(cluster['c'].operations.reset())

@@ -22,20 +22,20 @@ from consensual.raft.errors import (
     TooLarge,
     UnknownMember,
 )
-from tests.support.cluster import Cluster, cut, hang, names_of, url_of, urls_of
+from tests.support.cluster import NodeCluster, cut, hang, names_of, url_of, urls_of
 from tests.support.ledger import Ledger
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
 
 
-async def add_replicas(cluster: Cluster, names: str, **options: Any) -> None:
+async def add_replicas(cluster: NodeCluster, names: str, **options: Any) -> None:
     nodes = [
         cluster.make(it, peers=urls_of(cluster.names[-1]), voter=False, **options) for it in names
     ]
     await asyncio.gather(*(node.ensure_linearizable(timeout=30) for node in nodes))
 
 
-def make_without_files(cluster: Cluster, name: str, **options: Any) -> Node:
+def make_without_files(cluster: NodeCluster, name: str, **options: Any) -> Node:
     sender = cluster.network.sender(name)
     node = cluster.nodes[name] = Node.from_url(
         url_of(name), sender=sender, state_machine=Ledger(), random=Random(name), **options
@@ -54,7 +54,7 @@ def roles(node: Node) -> tuple[str, str]:
 
 
 async def test_replica_forwards_commands_and_serves_reads_and_watches() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await add_replicas(cluster, 'r')
         assert await cluster['r'].execute('add', 1) == 1
         watch = cluster['r'].watch_query('entries')
@@ -66,13 +66,13 @@ async def test_replica_forwards_commands_and_serves_reads_and_watches() -> None:
 
 @pytest.mark.more
 async def test_twenty_replicas_join_in_their_first_attempt() -> None:
-    async with Cluster('abc') as cluster, asyncio.timeout(0.4):
+    async with NodeCluster('abc') as cluster, asyncio.timeout(0.4):
         await add_replicas(cluster, 'defghijklmnopqrstuvw')
         assert len(cluster['a'].status.replicas) == 20
 
 
 async def test_leader_with_only_replicas_decides_nothing() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await add_replicas(cluster, 'rst')
         await cluster['a'].execute('add')  # opens the session
         cluster.network.cut_off('b', 'c')
@@ -84,7 +84,7 @@ async def test_leader_with_only_replicas_decides_nothing() -> None:
 
 
 async def test_dead_replicas_delay_no_write_and_no_change_of_voters() -> None:
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         await add_replicas(cluster, 'rstu')
         cluster.network.cut_off(*'rstu', fault=hang)
         async with asyncio.timeout(0.45):
@@ -95,7 +95,7 @@ async def test_dead_replicas_delay_no_write_and_no_change_of_voters() -> None:
 
 
 async def test_replica_that_the_leader_cannot_reach_blocks_no_attachment() -> None:
-    async with Cluster('a', idle='b') as cluster:
+    async with NodeCluster('a', idle='b') as cluster:
         cluster.network.add(hang, receiver='r')
         await cluster.make('r', peers=urls_of('a'), voter=False).start()
         await cluster.until(lambda: cluster.network.sent['a', 'r', MessageKind.INQUIRE])
@@ -105,7 +105,7 @@ async def test_replica_that_the_leader_cannot_reach_blocks_no_attachment() -> No
 
 
 async def test_watch_on_a_replica_fails_without_a_leader() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await add_replicas(cluster, 'r')
         watch = cluster['r'].watch_query('entries', timeout=1)
         await anext(watch)
@@ -115,7 +115,7 @@ async def test_watch_on_a_replica_fails_without_a_leader() -> None:
 
 
 async def test_silent_replica_is_removed_and_returns_without_erasing_its_state() -> None:
-    async with Cluster('a', heartbeat=1.0) as cluster:
+    async with NodeCluster('a', heartbeat=1.0) as cluster:
         await add_replicas(cluster, 'r')
         await cluster['r'].execute('add', 1)
         cluster.network.cut_off('r')
@@ -130,7 +130,7 @@ async def test_silent_replica_is_removed_and_returns_without_erasing_its_state()
 
 
 async def test_only_a_replica_without_a_storage_leaves_when_it_stops() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await add_replicas(cluster, 's')
         node = Node.from_url(
             url_of('r'),
@@ -150,7 +150,7 @@ async def test_only_a_replica_without_a_storage_leaves_when_it_stops() -> None:
 
 @pytest.mark.parametrize('is_cut_off', [False, True])
 async def test_replica_that_an_operator_detached_stays_out(is_cut_off: bool) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await add_replicas(cluster, 'r')
         if is_cut_off:
             cluster.network.add(cut, receiver='r')
@@ -164,7 +164,7 @@ async def test_replica_that_an_operator_detached_stays_out(is_cut_off: bool) -> 
 
 
 async def test_replica_never_bootstraps_a_cluster() -> None:
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         await cluster.make('r', peers=urls_of('r'), voter=False).start()
         await asyncio.sleep(3)
         assert cluster['r'].status.cluster_id is None
@@ -174,7 +174,7 @@ async def test_replicas_in_a_lookup_do_not_count_as_expected_voters() -> None:
     async def find() -> list[URL]:
         return urls_of('abcd')
 
-    async with Cluster('', peers=find) as cluster:
+    async with NodeCluster('', peers=find) as cluster:
         for name in 'bcd':
             await cluster.make(name, expect=3).start()
         await cluster.make('a', voter=False).ensure_linearizable(timeout=10)
@@ -183,7 +183,7 @@ async def test_replicas_in_a_lookup_do_not_count_as_expected_voters() -> None:
 
 async def test_replica_beyond_the_limit_waits_for_a_place(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replicas, 'REPLICA_LIMIT', 1)
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         await add_replicas(cluster, 'r')
         with pytest.raises(TooLarge):
             await cluster['a'].operations.demote(urls_of('b'))
@@ -194,7 +194,7 @@ async def test_replica_beyond_the_limit_waits_for_a_place(monkeypatch: pytest.Mo
 
 
 async def test_log_decides_the_role_of_a_node_that_lost_its_disk() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await add_replicas(cluster, 'r')
         await cluster['r'].operations.promote(urls_of('r'))
         await cluster['r'].operations.demote(urls_of('c'))
@@ -206,7 +206,7 @@ async def test_log_decides_the_role_of_a_node_that_lost_its_disk() -> None:
 
 
 async def test_demoted_leader_hands_over_and_does_not_campaign_after_a_restart() -> None:
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         await cluster['a'].operations.demote(urls_of('a'))
         assert await cluster['a'].execute('add', timeout=0.4) == 1
         assert cluster.leaders == [cluster['b']]
@@ -218,7 +218,7 @@ async def test_demoted_leader_hands_over_and_does_not_campaign_after_a_restart()
 
 
 async def test_replica_votes_for_a_candidate_that_knows_of_its_promotion() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await add_replicas(cluster, 'r')
 
         async def lose_promotion(deliver: Any) -> Any:
@@ -233,7 +233,7 @@ async def test_replica_votes_for_a_candidate_that_knows_of_its_promotion() -> No
 
 
 async def test_changes_that_would_harm_the_cluster_are_rejected() -> None:
-    async with Cluster('abc', idle='r') as cluster:
+    async with NodeCluster('abc', idle='r') as cluster:
         operations = cluster['a'].operations
         await operations.attach_nodes(urls_of('r'), voter=False)
         cluster.network.cut_off('r', 'c')
@@ -250,7 +250,7 @@ async def test_changes_that_would_harm_the_cluster_are_rejected() -> None:
 
 
 async def test_replica_saves_the_data_by_solo() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await add_replicas(cluster, 'r')
         await cluster['r'].execute('add', 1)
         cluster.crash('a')
@@ -262,7 +262,7 @@ async def test_replica_saves_the_data_by_solo() -> None:
 async def test_replica_delays_an_activation_until_it_is_silent_or_ignored(
     is_overridden: bool,
 ) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await add_replicas(cluster, 'r')
         await cluster.recover('a', changes=['new']).start()
         await asyncio.sleep(4)
@@ -278,7 +278,7 @@ async def test_replica_delays_an_activation_until_it_is_silent_or_ignored(
 
 
 async def test_voter_that_was_demoted_and_removed_while_down_returns_as_a_replica() -> None:
-    async with Cluster('abc', heartbeat=1.0) as cluster:
+    async with NodeCluster('abc', heartbeat=1.0) as cluster:
         await cluster['c'].stop()
         await cluster['a'].operations.demote(urls_of('c'))
         await asyncio.sleep(65)
@@ -288,7 +288,7 @@ async def test_voter_that_was_demoted_and_removed_while_down_returns_as_a_replic
 
 
 async def test_replica_returns_by_its_peers_after_all_voters_were_replaced() -> None:
-    async with Cluster('a', idle='b', heartbeat=1.0) as cluster:
+    async with NodeCluster('a', idle='b', heartbeat=1.0) as cluster:
         await add_replicas(cluster, 'r')
         await cluster['r'].stop()
         await cluster['a'].operations.attach_nodes(urls_of('b'))
@@ -300,7 +300,7 @@ async def test_replica_returns_by_its_peers_after_all_voters_were_replaced() -> 
 
 
 async def test_replica_that_solo_left_behind_warns_once(caplog: pytest.LogCaptureFixture) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await add_replicas(cluster, 'r')
         await cluster['a'].operations.solo()
         await asyncio.sleep(4)
@@ -308,7 +308,7 @@ async def test_replica_that_solo_left_behind_warns_once(caplog: pytest.LogCaptur
 
 
 async def test_node_that_was_started_as_a_replica_is_not_attached_as_a_voter() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         cluster.make('r', voter=False)
         with pytest.raises(InvalidParameters, match='started as a replica'):
             await cluster['a'].operations.attach_nodes(urls_of('r'))
@@ -316,7 +316,7 @@ async def test_node_that_was_started_as_a_replica_is_not_attached_as_a_voter() -
 
 @pytest.mark.parametrize('known', ['a', ''], ids=['has other peers', 'has no peers'])
 async def test_new_voter_beside_an_empty_replica_founds_no_second_cluster(known: str) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await cluster['a'].execute('add')
         cluster.network.cut_off('a')
         await cluster.make('r', peers=urls_of(known), voter=False).start()
@@ -329,7 +329,7 @@ async def test_new_voter_beside_an_empty_replica_founds_no_second_cluster(known:
 
 
 async def test_replica_without_files_does_not_inherit_the_vote_of_its_address() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.crash('c')
         replica = make_without_files(cluster, 'c', peers=urls_of('a'), voter=False)
         with pytest.raises(ClusterError, match='consensual demote memory://c'):
@@ -342,7 +342,7 @@ async def test_replica_without_files_does_not_inherit_the_vote_of_its_address() 
 
 @pytest.mark.parametrize('leader', 'ar')
 async def test_voter_without_files_beside_voters_with_files_is_a_problem(leader: str) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await make_without_files(cluster, 'r', peers=urls_of('a'), voter=False).execute('add')
         assert problems_of(cluster['a'], 'files') == []
         await cluster['a'].operations.promote(urls_of('r'))
@@ -353,7 +353,7 @@ async def test_voter_without_files_beside_voters_with_files_is_a_problem(leader:
 
 
 async def test_voters_that_all_lack_files_are_no_problem() -> None:
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         nodes = [make_without_files(cluster, name, peers=urls_of('abc')) for name in 'abc']
         await asyncio.gather(*(node.execute('add') for node in nodes))
         assert problems_of(await cluster.until_led('abc'), 'files') == []
@@ -363,7 +363,7 @@ async def test_voters_that_all_lack_files_are_no_problem() -> None:
 
 @pytest.mark.parametrize('was_removed', [False, True])
 async def test_replica_whose_voters_are_in_another_cluster_says_so(was_removed: bool) -> None:
-    async with Cluster('a', heartbeat=1) as cluster:
+    async with NodeCluster('a', heartbeat=1) as cluster:
         await add_replicas(cluster, 'r')
         await cluster['r'].execute('add', 1)
         if was_removed:
@@ -376,7 +376,7 @@ async def test_replica_whose_voters_are_in_another_cluster_says_so(was_removed: 
 
 
 async def test_replica_forgets_another_cluster_when_its_own_has_a_leader() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await add_replicas(cluster, 'r')
         await cluster['c'].operations.solo()
         cluster.network.split('r', 'ab')
@@ -387,7 +387,7 @@ async def test_replica_forgets_another_cluster_when_its_own_has_a_leader() -> No
 
 
 async def test_member_with_a_newer_version_polls_the_others_only_for_a_waiting_call() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         for name in 'rs':
             ledger = Ledger()
             ledger.processors = {**ledger.processors, 'new': str}
@@ -400,7 +400,7 @@ async def test_member_with_a_newer_version_polls_the_others_only_for_a_waiting_c
 
 
 async def test_leader_keeps_the_entries_that_a_slow_replica_lacks() -> None:
-    async with Cluster('a', snapshot_every=2) as cluster:
+    async with NodeCluster('a', snapshot_every=2) as cluster:
         await add_replicas(cluster, 'r')
         cluster.network.sent.clear()
         cluster.network.cut_off('r')  # for less than an election timeout
@@ -419,7 +419,7 @@ async def test_lost_incarnation_is_not_named_as_a_member_that_lacks_a_command() 
 
     ledger = Ledger()
     ledger.processors = {**ledger.processors, 'new': str}
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.crash('c')
         # It never catches up, so both of its incarnations stay members.
         cluster.network.add(

@@ -5,14 +5,14 @@ import asyncio
 import pytest
 
 from consensual.raft.core.bootstrap import QUIET_START
-from tests.support.cluster import Cluster, urls_of
+from tests.support.cluster import NodeCluster, urls_of
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
 
 
 async def restart_alone(
-    cluster: Cluster, peers: str, caplog: pytest.LogCaptureFixture
+    cluster: NodeCluster, peers: str, caplog: pytest.LogCaptureFixture
 ) -> list[str]:
     """Stop all nodes, and start only `a`. Return its warnings about its peers."""
     for name in 'cba':
@@ -24,7 +24,7 @@ async def restart_alone(
 
 
 async def test_former_voters_are_named_once_and_can_be_detached(caplog):
-    async with Cluster(heartbeat=0.5) as cluster:
+    async with NodeCluster(heartbeat=0.5) as cluster:
         (warning,) = await restart_alone(cluster, 'a', caplog)
         assert 'peers: b, c.' in warning
         for name in 'bc':
@@ -39,7 +39,7 @@ async def test_former_voters_are_named_once_and_can_be_detached(caplog):
 @pytest.mark.parametrize(('peers', 'unlisted'), [('a', 'b, c'), ('ab', 'c')])
 async def test_node_is_not_told_to_give_up_its_data(peers, unlisted, caplog):
     """It may be a correct member in an outage: the others were attached after its first start."""
-    async with Cluster(heartbeat=0.5) as cluster:
+    async with NodeCluster(heartbeat=0.5) as cluster:
         (warning,) = await restart_alone(cluster, peers, caplog)
         assert f'peers: {unlisted}.' in warning
         assert 'data directory' not in warning
@@ -47,5 +47,5 @@ async def test_node_is_not_told_to_give_up_its_data(peers, unlisted, caplog):
 
 @pytest.mark.parametrize('peers', ['', 'abc'])
 async def test_plain_outage_does_not_blame_the_peers(peers, caplog):
-    async with Cluster(heartbeat=0.5) as cluster:
+    async with NodeCluster(heartbeat=0.5) as cluster:
         assert await restart_alone(cluster, peers, caplog) == []

@@ -7,7 +7,7 @@ import asyncio
 
 import pytest
 
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, delay, names_of, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, delay, names_of, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -15,7 +15,7 @@ pytestmark = in_virtual_time
 
 async def test_solo_makes_a_detached_node_leader_of_a_new_cluster() -> None:
     """The no-op of the new leader is applied when the call returns."""
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         assert await cluster['a'].solo() is None
         status = cluster['a'].status
         assert (status.role, status.leader, status.stable) == ('leader', cluster['a'].url, True)
@@ -28,7 +28,7 @@ async def test_solo_makes_a_detached_node_leader_of_a_new_cluster() -> None:
 @needs_virtual_time
 async def test_solo_does_not_wait_for_a_timeout() -> None:
     """No other node has to agree."""
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         loop = asyncio.get_running_loop()
         began = loop.time()
         assert await cluster['a'].solo() is None
@@ -37,7 +37,7 @@ async def test_solo_does_not_wait_for_a_timeout() -> None:
 
 async def test_each_solo_creates_another_cluster_id_and_a_higher_term() -> None:
     """The node keeps its log and state."""
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         node = cluster['a']
         seen, term = set(), 0
         for number in range(5):
@@ -53,7 +53,7 @@ async def test_each_solo_creates_another_cluster_id_and_a_higher_term() -> None:
 
 async def test_cluster_continues_without_a_follower_that_calls_solo() -> None:
     """docs/design.md §4, Identity: entries of the old and the new cluster never mix."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 1)
         await cluster.until_equal()
         old_id = cluster.leader.status.cluster_id
@@ -73,7 +73,7 @@ async def test_cluster_continues_without_a_follower_that_calls_solo() -> None:
 
 async def test_solo_on_a_survivor_of_a_lost_majority_saves_the_state() -> None:
     """The new cluster can grow again."""
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         await cluster['a'].execute('add', 1)
         await cluster.until_equal('abc')
         for name in 'ab':
@@ -87,7 +87,7 @@ async def test_solo_on_a_survivor_of_a_lost_majority_saves_the_state() -> None:
 
 async def test_solo_commits_uncommitted_entries_in_the_new_cluster() -> None:
     """The caller gets an unknown outcome, because it sent the command to the old cluster."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         leader = cluster.leader
         name = cluster.name_of(leader)
         await leader.execute('add', 1)
@@ -103,7 +103,7 @@ async def test_solo_commits_uncommitted_entries_in_the_new_cluster() -> None:
 
 
 async def test_node_leads_one_cluster_after_concurrent_calls_of_solo() -> None:
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         results = await asyncio.gather(cluster['a'].solo(), cluster['a'].solo())
         assert None in results
         assert cluster['a'].status.role == 'leader'
@@ -113,7 +113,7 @@ async def test_node_leads_one_cluster_after_concurrent_calls_of_solo() -> None:
 @pytest.mark.more
 async def test_solo_works_on_a_learner() -> None:
     """The call that attached the learner fails."""
-    async with Cluster('ab', idle='c') as cluster:
+    async with NodeCluster('ab', idle='c') as cluster:
         cluster.network.add(delay(ELECTION_TIMEOUT / 2), receiver='c')
         call = asyncio.create_task(cluster['a'].attach_nodes(urls_of('c')))
         await cluster.until(lambda: cluster['c'].status.cluster_id is not None)
@@ -126,14 +126,14 @@ async def test_solo_works_on_a_learner() -> None:
 
 async def test_solo_completes_if_the_node_is_reset_in_the_same_turn() -> None:
     """`detach` resets a node that is detached. `solo` waits until its own no-op is applied."""
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         reset, solo = cluster['a'].detach(), cluster['a'].solo()
         assert await asyncio.wait_for(asyncio.gather(reset, solo), timeout=60.0) == [None, None]
 
 
 async def test_solo_after_a_reset_waits_for_its_entry_in_the_new_log() -> None:
     """Before the reset, an entry with a higher index was applied."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         for number in range(5):
             await cluster['a'].execute('add', number)
         assert await cluster['a'].detach() is None
@@ -145,7 +145,7 @@ async def test_solo_after_a_reset_waits_for_its_entry_in_the_new_log() -> None:
 
 
 async def test_concurrent_solo_and_detach_both_complete() -> None:
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         async with asyncio.timeout(ELECTION_TIMEOUT):
             solo, detach = await asyncio.gather(cluster['a'].solo(), cluster['a'].detach())
         assert solo is None
@@ -155,7 +155,7 @@ async def test_concurrent_solo_and_detach_both_complete() -> None:
 
 async def test_solo_returns_an_error_if_the_node_is_detached_meanwhile() -> None:
     """A running processor delays the no-op of `solo`."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         node, gate = cluster['a'], cluster.ledgers['a'].gate
         gate.clear()
         call = asyncio.create_task(node.enqueue('add when open', timeout=60))

@@ -10,14 +10,14 @@ from consensual import Node, __version__
 from consensual.raft import MessageKind, communication
 from consensual.raft.driver.reports import IDLE_TIME
 from consensual.storage import SQLiteStorage
-from tests.support.cluster import Cluster, lose_reply
+from tests.support.cluster import NodeCluster, lose_reply
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
 
 
 async def test_every_member_collects_the_reports_of_all() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['a'].execute('look')
         for node in cluster.nodes.values():
             reports = await node.operations.report_members()
@@ -29,7 +29,7 @@ async def test_every_member_collects_the_reports_of_all() -> None:
 
 
 async def test_member_that_does_not_answer_has_a_report_with_an_error() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['c'].stop()
         reports = await cluster['a'].operations.report_members()
         error = reports[cluster['c'].status.url].error
@@ -38,7 +38,7 @@ async def test_member_that_does_not_answer_has_a_report_with_an_error() -> None:
 
 
 async def test_node_outside_of_a_cluster_reports_about_itself() -> None:
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         node = cluster.make('a')
         reports = await node.operations.report_members()
         assert {url: report.status['role'] for url, report in reports.items()} == {
@@ -48,7 +48,7 @@ async def test_node_outside_of_a_cluster_reports_about_itself() -> None:
 
 async def test_new_learner_reports_about_itself_until_it_knows_the_members() -> None:
     """Its first message makes it a learner. The members come later, perhaps in a large snapshot."""
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         learner = cluster['d']
         cluster.network.add(lose_reply, receiver='d', kinds={MessageKind.APPEND_ENTRIES})
         attaching = asyncio.create_task(cluster['a'].attach_nodes([learner.url]))
@@ -61,7 +61,7 @@ async def test_new_learner_reports_about_itself_until_it_knows_the_members() -> 
 
 async def test_reports_count_commands_only_while_they_are_asked_for() -> None:
     """The difference between two reports shows how much the node did in between."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         node = cluster['a']
         await node.execute('look')
         before = (await node.operations.report_members())[node.url].activity

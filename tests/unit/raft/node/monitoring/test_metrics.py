@@ -7,7 +7,7 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, delay, url_of, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, delay, url_of, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.support.storages import FaultyStorage
 
@@ -48,7 +48,7 @@ class RecordingObserver:
 
 async def test_leader_reports_committed_entries_and_applied_commands() -> None:
     """The duration of a commit begins when the leader appends the entry."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(delay(SLOW), sender='a')
         observer = RecordingObserver()
         cluster['a'].observe(observer)
@@ -59,7 +59,7 @@ async def test_leader_reports_committed_entries_and_applied_commands() -> None:
 
 
 async def test_follower_reports_applied_commands_but_no_commits() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         observer = RecordingObserver()
         cluster['b'].observe(observer)
         await cluster['a'].execute('add', 1)
@@ -74,7 +74,7 @@ async def test_duration_of_applying_includes_the_wait_for_earlier_commands() -> 
     async def slow(_: Any) -> None:
         await asyncio.sleep(1)
 
-    async with Cluster('a', processors={'slow': slow}, state_machine=None) as cluster:
+    async with NodeCluster('a', processors={'slow': slow}, state_machine=None) as cluster:
         observer = RecordingObserver()
         cluster['a'].observe(observer)
         await asyncio.gather(*(cluster['a'].execute('slow', n) for n in range(3)))
@@ -84,7 +84,7 @@ async def test_duration_of_applying_includes_the_wait_for_earlier_commands() -> 
 
 @needs_virtual_time
 async def test_observer_gets_the_duration_of_each_write() -> None:
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         node = cluster.make('a', storage=FaultyStorage(write_delay=SLOW))
         observer = RecordingObserver()
         node.observe(observer)
@@ -94,7 +94,7 @@ async def test_observer_gets_the_duration_of_each_write() -> None:
 
 
 async def test_observer_gets_the_size_and_duration_of_a_snapshot() -> None:
-    async with Cluster('a', state_machine=KeyValueStore()) as cluster:
+    async with NodeCluster('a', state_machine=KeyValueStore()) as cluster:
         observer = RecordingObserver()
         cluster['a'].observe(observer)
         await cluster['a'].execute('put', {'key': 'k', 'value': 'v' * 1000})
@@ -106,7 +106,7 @@ async def test_observer_gets_the_size_and_duration_of_a_snapshot() -> None:
 
 
 async def test_candidate_reports_its_election() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         observers = {name: RecordingObserver() for name in 'bc'}
         for name, observer in observers.items():
             cluster[name].observe(observer)
@@ -119,7 +119,7 @@ async def test_candidate_reports_its_election() -> None:
 
 
 async def test_observer_remains_after_a_restart_until_it_is_removed() -> None:
-    async with Cluster('a', storage=MemoryStorage()) as cluster:
+    async with NodeCluster('a', storage=MemoryStorage()) as cluster:
         observer = RecordingObserver()
         remove_observer = cluster['a'].observe(observer)
         await cluster['a'].stop()
@@ -134,7 +134,7 @@ async def test_observer_remains_after_a_restart_until_it_is_removed() -> None:
 
 
 async def test_new_observer_gets_no_figures_of_earlier_commands() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         await cluster['a'].execute('add', 1)
         cluster['a'].observe(observer := RecordingObserver())
         await asyncio.sleep(10 * HEARTBEAT)
@@ -142,7 +142,7 @@ async def test_new_observer_gets_no_figures_of_earlier_commands() -> None:
 
 
 async def test_metrics_of_a_leader_show_how_far_each_peer_lags() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster.until_equal()
         await asyncio.sleep(HEARTBEAT)
         metrics = cluster['a'].metrics()
@@ -162,7 +162,7 @@ async def test_metrics_of_a_leader_show_how_far_each_peer_lags() -> None:
 
 
 async def test_metrics_of_a_follower_show_how_long_its_leader_is_silent() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await asyncio.sleep(3 * HEARTBEAT)
         silence = cluster['b'].metrics().seconds_since_leader
         assert silence is not None
@@ -176,7 +176,7 @@ async def test_metrics_of_a_follower_show_how_long_its_leader_is_silent() -> Non
 
 
 async def test_metrics_are_empty_before_start_and_without_a_cluster() -> None:
-    async with Cluster('', idle='a') as cluster:
+    async with NodeCluster('', idle='a') as cluster:
         assert cluster['a'].metrics().seconds_since_leader is None
         await cluster['a'].start()
         assert cluster['a'].metrics().seconds_since_leader is None
@@ -185,7 +185,7 @@ async def test_metrics_are_empty_before_start_and_without_a_cluster() -> None:
 
 async def test_metrics_contain_both_incarnations_of_a_node_as_one_peer() -> None:
     """Prometheus refuses two figures with the same labels."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.crash('c')
         cluster.make('c')
         cluster.network.add(delay(0.8 * ELECTION_TIMEOUT), receiver='c')

@@ -6,7 +6,7 @@ import pytest
 
 from consensual.raft import Node
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster, urls_of
+from tests.support.cluster import NodeCluster, urls_of
 from tests.support.storages import Gate
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
@@ -17,7 +17,7 @@ def said(node: Node, kind: str) -> str:
 
 
 async def test_split_brain_is_reported_on_both_sides_until_the_node_is_detached() -> None:
-    async with Cluster() as cluster:
+    async with NodeCluster() as cluster:
         await cluster['c'].operations.solo()
         await cluster.until(lambda: said(cluster['c'], 'split') and said(cluster['a'], 'silent'))
         assert str(cluster['a'].status.cluster_id) in said(cluster['c'], 'split')
@@ -27,7 +27,7 @@ async def test_split_brain_is_reported_on_both_sides_until_the_node_is_detached(
 
 
 async def test_voter_that_stops_after_it_has_left_is_not_said_to_run() -> None:
-    async with Cluster() as cluster:
+    async with NodeCluster() as cluster:
         await cluster['c'].operations.solo()
         await cluster.until(lambda: 'It is running' in said(cluster['a'], 'silent'))
         cluster.crash('c')
@@ -35,7 +35,7 @@ async def test_voter_that_stops_after_it_has_left_is_not_said_to_run() -> None:
 
 
 async def test_old_leader_without_a_majority_is_no_split_brain_and_is_told_to_stop() -> None:
-    async with Cluster() as cluster:
+    async with NodeCluster() as cluster:
         cluster.crash('b')
         await cluster['c'].operations.solo()
         for _ in range(30):
@@ -45,7 +45,7 @@ async def test_old_leader_without_a_majority_is_no_split_brain_and_is_told_to_st
 
 
 async def test_survivor_warns_against_starting_its_former_peers() -> None:
-    async with Cluster() as cluster:
+    async with NodeCluster() as cluster:
         cluster.crash('b')
         cluster.crash('c')
         await cluster.recover('a', peers=urls_of('abc')).operations.solo()
@@ -55,7 +55,7 @@ async def test_survivor_warns_against_starting_its_former_peers() -> None:
 @pytest.mark.parametrize('name', ['a', 'b'], ids=['leader', 'follower'])
 async def test_write_is_a_problem_from_its_fifth_second_until_it_ends(name: str) -> None:
     gate = Gate()
-    async with Cluster(storages={name: MemoryStorage(durable_after=gate)}) as cluster:
+    async with NodeCluster(storages={name: MemoryStorage(durable_after=gate)}) as cluster:
         cluster.before_stop = gate.open.set
         gate.open.clear()
         await cluster['c'].execute('add', 1)
@@ -68,7 +68,7 @@ async def test_write_is_a_problem_from_its_fifth_second_until_it_ends(name: str)
 
 
 async def test_voters_without_data_are_named_only_while_they_prevent_a_majority() -> None:
-    async with Cluster() as cluster:
+    async with NodeCluster() as cluster:
         cluster.crash('b')
         cluster.crash('c')
         kept = cluster.storages['c'].copy_after_crash()

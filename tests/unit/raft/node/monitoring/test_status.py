@@ -10,7 +10,7 @@ from consensual.raft import MessageKind, NodeStatus
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Cluster,
+    NodeCluster,
     hang,
     make_nodes,
     names_of,
@@ -38,7 +38,7 @@ FIELDS = [
 
 
 async def test_status_has_all_fields_and_is_frozen() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         status = cluster['a'].status
         assert isinstance(status, NodeStatus)
         for field in FIELDS:
@@ -49,7 +49,7 @@ async def test_status_has_all_fields_and_is_frozen() -> None:
 
 async def test_members_of_a_stable_cluster_have_the_same_status() -> None:
     """Only the URLs, the ids and the roles of the members differ."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 1)
         await cluster.until_equal()
         await asyncio.sleep(2 * HEARTBEAT)
@@ -76,7 +76,7 @@ async def test_status_contains_the_urls_of_the_nodes() -> None:
 
 
 async def test_status_does_not_change_later() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         old = cluster['a'].status
         index = old.last_index
         await cluster['a'].execute('add', 1)
@@ -85,7 +85,7 @@ async def test_status_does_not_change_later() -> None:
 
 async def test_learners_are_listed_separately_from_voters() -> None:
     """There is no role for learners: one is detached until it receives entries, then a follower."""
-    async with Cluster('ab', idle='c') as cluster:
+    async with NodeCluster('ab', idle='c') as cluster:
         cluster.network.add(hang, receiver='c', kinds=[MessageKind.APPEND_ENTRIES])
         call = asyncio.create_task(cluster['a'].attach_nodes(urls_of('c')))
         await cluster.until(lambda: cluster['a'].status.learners)
@@ -98,7 +98,7 @@ async def test_learners_are_listed_separately_from_voters() -> None:
 
 async def test_isolated_follower_is_a_pre_candidate_and_knows_no_leader() -> None:
     """Thesis §9.6: its term does not change."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         follower = cluster.followers[0]
         term = follower.status.term
         cluster.network.cut_off(cluster.name_of(follower))
@@ -109,7 +109,7 @@ async def test_isolated_follower_is_a_pre_candidate_and_knows_no_leader() -> Non
 async def test_watch_yields_the_current_status_and_each_change() -> None:
     """`watch` reports changes of role, term, leader and membership."""
     seen: list[NodeStatus] = []
-    async with Cluster('', idle='abc') as cluster:
+    async with NodeCluster('', idle='abc') as cluster:
 
         async def watch() -> None:
             async for status in cluster['a'].watch():
@@ -154,7 +154,7 @@ def watched_fields(status: NodeStatus) -> tuple[object, ...]:
 
 async def test_watch_does_not_report_log_indexes() -> None:
     """Fifty commands cause no new status. A new leader does."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         statuses = cluster['b'].watch()
         await anext(statuses)
         following = asyncio.create_task(anext(statuses))
@@ -169,7 +169,7 @@ async def test_watch_does_not_report_log_indexes() -> None:
 
 async def test_watchers_do_not_affect_each_other() -> None:
     """One of two watchers stops, and the other one still gets the next change."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         first, second = cluster['a'].watch(), cluster['a'].watch()
         assert await anext(first) == await anext(second)
         await first.aclose()  # type: ignore[attr-defined]
@@ -182,7 +182,7 @@ async def test_watchers_do_not_affect_each_other() -> None:
 @pytest.mark.more
 async def test_slow_watcher_misses_old_changes_but_gets_the_latest() -> None:
     """At most 1,024 statuses are kept for a watcher."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         statuses = cluster['a'].watch()
         await anext(statuses)
         for _ in range(1500):

@@ -7,7 +7,7 @@ import pytest
 from consensual.raft import Gauge
 from consensual.raft.errors import Overloaded
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster, names_of, urls_of
+from tests.support.cluster import NodeCluster, names_of, urls_of
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
@@ -29,7 +29,7 @@ class Stalling(MemoryStorage):
         await self.snapshots()
 
 
-class Stallable(Cluster):
+class Stallable(NodeCluster):
     def __init__(self, names='abc', **options):
         PausableExecutor()
         storages = {name: Stalling() for name in names}

@@ -10,7 +10,7 @@ import pytest
 from consensual.machines import KeyValueStore, Lock
 from consensual.raft import CommandHandler, Gauge
 from consensual.raft.errors import BulkFailed, Overloaded
-from tests.support.cluster import Cluster, delay
+from tests.support.cluster import NodeCluster, delay
 from tests.support.ledger import Ledger
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time, needs_virtual_time
@@ -19,7 +19,7 @@ from tests.unit.raft.node.overloading import COST, Workshop, outcome_of, rush
 pytestmark = in_virtual_time
 
 
-class Workshops(Cluster):
+class Workshops(NodeCluster):
     def make(self, name, **options):
         return super().make(name, state_machine=Workshop(), **options)
 
@@ -103,7 +103,7 @@ async def test_one_slow_command_makes_no_other_fail():
 )
 async def test_urgent_commands_and_those_of_operators_overtake(machine, action, parameters):
     processors = {'work': asyncio.sleep, 'finish': CommandHandler(str, urgent=True)}
-    async with Cluster('a', state_machine=machine(), processors=processors) as cluster:
+    async with NodeCluster('a', state_machine=machine(), processors=processors) as cluster:
         node = cluster['a']
         calls = await rush(lambda: node.execute('work', COST), 100, 1)
         assert await outcome_of(node.execute('work', COST, timeout=0.5)) == 'Overloaded'
@@ -125,7 +125,7 @@ async def test_commands_of_callers_that_gave_up_still_count():
 @pytest.mark.more
 async def test_slow_commits_end_in_refusals_too(monkeypatch):
     set_limits(monkeypatch, pending_limit=4)
-    async with Cluster() as cluster:
+    async with NodeCluster() as cluster:
         cluster.network.add(delay(0.2))
         calls = await rush(lambda: cluster['a'].execute('add'), 60, 8)
         assert {*await asyncio.gather(*calls)} == {'done', 'Overloaded'}
@@ -146,7 +146,7 @@ async def test_bulk_call_behind_a_long_backlog_is_refused():
 
 @pytest.mark.parametrize('name', ['a', 'b'])
 async def test_outage_is_no_overload_and_keeps_the_order(name):
-    async with Cluster() as cluster:
+    async with NodeCluster() as cluster:
         node, numbers = cluster[name], count(1)
         await node.execute('add', 0)
         cluster.network.cut_off(name)

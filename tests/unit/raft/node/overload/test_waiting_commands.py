@@ -8,7 +8,7 @@ import pytest
 
 from consensual.raft import Node
 from consensual.raft.errors import ConsensualError, NoLeader, Overloaded
-from tests.support.cluster import ELECTION_TIMEOUT, Cluster
+from tests.support.cluster import ELECTION_TIMEOUT, NodeCluster
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -21,7 +21,7 @@ LIMIT = 64 << 20
 @pytest.mark.more
 async def test_commands_are_refused_at_once_when_too_many_bytes_wait() -> None:
     """There is no leader. The commands of the program and of clients share the limit."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         node = cluster['a']
         session = await node.client_sessions.open_session(timeout=5.0).future
         cluster.network.cut_off(*'abc')
@@ -47,7 +47,7 @@ async def test_commands_are_refused_at_once_when_too_many_bytes_wait() -> None:
 @needs_virtual_time
 async def test_each_call_times_out_at_its_own_deadline() -> None:
     """All calls share one timer, which may be up to 50 ms late."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off(*'abc')
         await cluster.until(lambda: not cluster.leaders)
         loop = asyncio.get_running_loop()
@@ -68,7 +68,7 @@ async def test_each_call_times_out_at_its_own_deadline() -> None:
 )
 async def test_finished_commands_do_not_count_towards_the_limit(end: str) -> None:
     """Each round almost reaches the limit. The next one fails if the old commands still count."""
-    async with Cluster('a' if end == 'success' else 'abc', heartbeat=0.5) as cluster:
+    async with NodeCluster('a' if end == 'success' else 'abc', heartbeat=0.5) as cluster:
         node = cluster['a']
         if end != 'success':
             cluster.network.cut_off(*'abc')
@@ -101,7 +101,7 @@ async def test_calls_that_timed_out_take_no_memory(call: str) -> None:
         except NoLeader as error:
             errors.append(weakref.ref(error))
 
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off(*'abc')
         await cluster.until(lambda: not cluster.leaders)
         for _ in range(5):

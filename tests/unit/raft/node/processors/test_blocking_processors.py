@@ -7,7 +7,14 @@ import pytest
 
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.blockable_loop import loop as loop  # noqa: PLC0414 - a fixture
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Ledger, make_nodes, urls_of
+from tests.support.cluster import (
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    Ledger,
+    NodeCluster,
+    make_nodes,
+    urls_of,
+)
 
 
 @pytest.mark.more
@@ -48,7 +55,7 @@ def test_async_processors_that_never_suspend_do_not_block_the_loop(loop: Blockab
             last = loop.time()
 
     async def run() -> None:
-        async with Cluster('a', processors={'block': block}) as cluster:
+        async with NodeCluster('a', processors={'block': block}) as cluster:
             node = cluster['a']
             await node.execute('block')
             watching = asyncio.create_task(watch())
@@ -79,7 +86,7 @@ def test_reset_during_a_backlog_erases_the_state_at_once(loop: BlockableLoop) ->
         ledger.add(parameters)
 
     async def run() -> None:
-        async with Cluster(
+        async with NodeCluster(
             'a', state_machine=ledger, processors={'block': block, 'wait': wait}
         ) as cluster:
             node = cluster['a']
@@ -121,7 +128,7 @@ def test_snapshot_waits_for_the_end_of_a_batch(loop: BlockableLoop) -> None:
     """The loop runs in the middle of a long batch. A snapshot has whole entries only."""
 
     async def run() -> None:
-        async with Cluster('a', processors={'block': loop.block}) as cluster:
+        async with NodeCluster('a', processors={'block': loop.block}) as cluster:
             node, ledger = cluster['a'], cluster.ledgers['a']
             seen: list[list[Any]] = []
             ledger.on_snapshot = lambda: seen.append([*ledger.entries])

@@ -12,7 +12,7 @@ import pytest
 
 from consensual.raft import Node
 from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, url_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, url_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -51,7 +51,7 @@ async def test_waiting_call_inside_a_processor_raises_at_once(name: str) -> None
         except WaitingInsideProcessor as error:
             errors.append(error)
 
-    async with Cluster('a', processors={'call': call}) as cluster:
+    async with NodeCluster('a', processors={'call': call}) as cluster:
         loop = asyncio.get_running_loop()
         began = loop.time()
         await cluster['a'].execute('call')
@@ -69,7 +69,7 @@ async def test_call_inside_a_processor_raises_after_an_async_processor() -> None
     def call(_: Any) -> None:
         cluster['a'].execute('call').send(None)  # runs the coroutine until it waits
 
-    async with Cluster('a', processors={'wait': wait, 'call': call}) as cluster:
+    async with NodeCluster('a', processors={'wait': wait, 'call': call}) as cluster:
         results = await asyncio.gather(
             cluster['a'].execute('wait'), cluster['a'].execute('call'), return_exceptions=True
         )
@@ -87,7 +87,7 @@ async def test_start_inside_a_processor_is_refused() -> None:
         await asyncio.sleep(ELECTION_TIMEOUT)
         await cluster['a'].start()
 
-    async with Cluster('a', processors={'restart': restart}) as cluster:
+    async with NodeCluster('a', processors={'restart': restart}) as cluster:
         with pytest.raises(ProcessorFailed, match='start inside a processor') as raised:
             await cluster['a'].execute('restart')
         assert isinstance(raised.value.__cause__, WaitingInsideProcessor)
@@ -106,7 +106,7 @@ async def test_processor_may_start_a_task_that_calls_the_node() -> None:
     async def call(_: Any) -> None:
         tasks.append(asyncio.create_task(cluster['a'].execute('add', 1)))
 
-    async with Cluster('a', processors={'call': call}) as cluster:
+    async with NodeCluster('a', processors={'call': call}) as cluster:
         await cluster['a'].execute('call')
         assert await tasks[0] == 1
 
@@ -132,7 +132,7 @@ async def test_task_may_call_the_node_after_its_processor_returned(is_async: boo
     async def slow(_: Any) -> None:
         await asyncio.sleep(ELECTION_TIMEOUT)
 
-    async with Cluster('a', processors={'start task': start_task, 'slow': slow}) as cluster:
+    async with NodeCluster('a', processors={'start task': start_task, 'slow': slow}) as cluster:
         async with asyncio.TaskGroup() as group:
             for action in ('slow', 'start task', 'slow'):
                 group.create_task(cluster['a'].execute(action))

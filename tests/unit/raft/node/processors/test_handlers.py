@@ -8,7 +8,7 @@ import pytest
 from consensual.machines import KeyValueStore
 from consensual.raft import CommandHandler
 from consensual.raft.errors import NotInUse, TooLarge, UnknownAction
-from tests.support.cluster import Cluster, join
+from tests.support.cluster import NodeCluster, join
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -21,7 +21,7 @@ def refuse(*_: Any) -> None:
 @pytest.mark.parametrize('name', ['check', 'complete', 'empty', 'narrow', 'release', 'size_limit'])
 async def test_method_of_a_callable_object_is_not_an_option(name):
     processor = type('Job', (), {'__call__': lambda _, value: [value], name: refuse})()
-    async with Cluster('ab', processors={'go': processor}) as cluster:
+    async with NodeCluster('ab', processors={'go': processor}) as cluster:
         assert await cluster['b'].execute('go') == [None]
 
 
@@ -32,7 +32,7 @@ async def test_attributes_of_a_state_machine_are_not_hooks(shape, base):
     if base is object:
         methods = dict.fromkeys(['reset', 'snapshot', 'restore'], lambda *_: None)
         own |= {'processors': {'put': len}, **methods}
-    async with Cluster('a', state_machine=type('Grid', (base,), own)()) as cluster:
+    async with NodeCluster('a', state_machine=type('Grid', (base,), own)()) as cluster:
         assert await cluster['a'].execute('put', {'key': 'k', 'value': 1})
         await cluster['a'].take_snapshot()
 
@@ -54,7 +54,7 @@ def with_attributes(function, **options):
 )
 async def test_options_are_obeyed(make):
     processors = {'go': make(empty='7', decode=float, size_limit=300), 'stop': make(check=refuse)}
-    async with Cluster('a', processors=processors) as cluster:
+    async with NodeCluster('a', processors=processors) as cluster:
         assert await cluster['a'].execute('go') == '7.0'
         with pytest.raises(TooLarge):
             await cluster['a'].execute('go', 'x' * 400)
@@ -66,14 +66,14 @@ async def test_wrapper_of_a_built_in_command_gets_the_context():
     store = KeyValueStore()
     put = store.processors['put']
     logged = wraps(put)(lambda *arguments, **keywords: [put(*arguments, **keywords)])
-    async with Cluster('a', processors={'put': logged}) as cluster:
+    async with NodeCluster('a', processors={'put': logged}) as cluster:
         [result] = await cluster['a'].execute('put', {'key': 'k', 'value': 1})
         assert result.keys() == {'version'}
 
 
 async def test_nodes_may_have_commands_that_the_others_lack():
     """Such a command would stop the others, so it is refused."""
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         for name in 'abc':
             peers = [f'memory://{each}' for each in 'abc']
             processors = {'go': len, f'debug {name}': repr}
@@ -84,7 +84,7 @@ async def test_nodes_may_have_commands_that_the_others_lack():
 
 
 async def test_node_without_a_command_stops_only_when_the_log_has_it(caplog):
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         for name in 'ab':
             cluster.make(name, processors={'go': len, 'rare': len})
         cluster.make('c', processors={'go': len})

@@ -8,7 +8,7 @@ import pytest
 
 from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft.errors import AlreadyMember
-from tests.support.cluster import Cluster, delay, urls_of
+from tests.support.cluster import NodeCluster, delay, urls_of
 from tests.support.ledger import LedgerWithoutSnapshots
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
@@ -46,7 +46,7 @@ def without_reset(journal):
     return {'state_machine': SimpleNamespace(processors=journal.processors)}
 
 
-class Joins(Cluster):
+class Joins(NodeCluster):
     """`a` has applied `NUMBERS` in a cluster of its own. `b` and `c` are empty."""
 
     def __init__(self, kind=plain):

@@ -19,7 +19,7 @@ from consensual.raft.errors import (
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Cluster,
+    NodeCluster,
     cut,
     delay_reply,
     hang,
@@ -51,7 +51,7 @@ class Accounts:
 @pytest.mark.more
 async def test_ensure_linearizable_waits_for_all_completed_commands(name: str) -> None:
     """The commands are completed on other nodes, and messages are delayed at random."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(jitter(Random(7), HEARTBEAT / 2))
         for number in range(20):
             await cluster['abc'[number % 3]].execute('add', number)
@@ -62,7 +62,7 @@ async def test_ensure_linearizable_waits_for_all_completed_commands(name: str) -
 @pytest.mark.parametrize('name', 'abc')
 async def test_query_is_linearizable_by_default(name: str) -> None:
     """The query sees commands that were completed on other nodes."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['a'].execute('add', 7)
         await cluster['c'].execute('add', 7)
         assert await cluster[name].query('entries') == [7, 7]
@@ -72,7 +72,7 @@ async def test_query_is_linearizable_by_default(name: str) -> None:
 
 @needs_virtual_time
 async def test_query_on_a_follower_of_three_voters_takes_one_round_trip() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster.leader.execute('add', 7)
         follower = cluster.followers[0]
         await follower.ensure_linearizable()
@@ -87,7 +87,7 @@ async def test_query_on_a_follower_of_three_voters_takes_one_round_trip() -> Non
 async def test_linearizable_query_waits_for_the_running_processor() -> None:
     """While `move` runs, the state is half changed, and the sum is wrong."""
     accounts = Accounts()
-    async with Cluster('a', state_machine=accounts) as cluster:
+    async with NodeCluster('a', state_machine=accounts) as cluster:
         node = cluster['a']
         calls = [asyncio.create_task(node.execute('move', 10))]
         await asyncio.sleep(HEARTBEAT / 5)
@@ -106,7 +106,7 @@ async def test_read_that_waits_for_a_processor_fails_if_the_node_is_reset_meanwh
 
     The read index is confirmed already, and then `query` waits until no command is half applied.
     """
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         node, ledger = cluster['a'], cluster.ledgers['a']
         assert await node.execute('add', 1) == 1
         resets = await node.client_sessions.begin_read(5)
@@ -129,7 +129,7 @@ async def test_read_that_waits_for_a_processor_fails_if_the_node_is_reset_meanwh
 
 async def test_read_never_returns_erased_data() -> None:
     """The node is reset in each turn of the event loop, also right after the read is confirmed."""
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         node = cluster.make('a')
         for turns in range(100):
             assert await node.solo() is None
@@ -150,7 +150,7 @@ async def test_read_never_returns_erased_data() -> None:
 @needs_virtual_time
 async def test_local_query_returns_old_data_at_once() -> None:
     """Local queries work on a node that is cut off, and on a detached one."""
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         await cluster['a'].execute('add', 1)
         await cluster.until_equal('abc')
         name = cluster.name_of(cluster.followers[0])
@@ -165,7 +165,7 @@ async def test_local_query_returns_old_data_at_once() -> None:
 
 async def test_unknown_query_raises_an_error() -> None:
     """The error names the query, the node and the available queries."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         with pytest.raises(UnknownQuery, match=r"unknown query 'add' on b.*'count'"):
             await cluster['b'].query('add', 1)
         with pytest.raises(UnknownQuery, match="'nothing'"):
@@ -174,7 +174,7 @@ async def test_unknown_query_raises_an_error() -> None:
 
 async def test_node_without_state_machine_has_no_queries() -> None:
     """Only a state machine can have queries. Processors can also be passed separately."""
-    async with Cluster('a', state_machine=None, processors={'add': str}) as cluster:
+    async with NodeCluster('a', state_machine=None, processors={'add': str}) as cluster:
         node = cluster['a']
         with pytest.raises(UnknownQuery, match=r"unknown query 'entries' on a; available: \[\]"):
             await node.query('entries')
@@ -188,7 +188,7 @@ async def test_queries_of_a_state_machine_are_optional() -> None:
         def reset(self) -> None:
             pass
 
-    async with Cluster('a', state_machine=WithoutQueries()) as cluster:
+    async with NodeCluster('a', state_machine=WithoutQueries()) as cluster:
         node = cluster['a']
         assert await node.execute('add', 1) == '1'
         with pytest.raises(UnknownQuery, match='entries'):
@@ -196,14 +196,14 @@ async def test_queries_of_a_state_machine_are_optional() -> None:
 
 
 async def test_unknown_consistency_is_refused() -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         with pytest.raises(InvalidParameters, match="invalid consistency 'eventual'"):
             await cluster['a'].query('entries', consistency='eventual')  # type: ignore[arg-type]
 
 
 async def test_exception_in_a_query_reaches_the_caller() -> None:
     """The node continues to run."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         with pytest.raises(ValueError, match='no 7'):
             await cluster['b'].query('broken', 7)
         assert await cluster['b'].execute('add', 1) == 1
@@ -212,7 +212,7 @@ async def test_exception_in_a_query_reaches_the_caller() -> None:
 @pytest.mark.parametrize('fault', [cut, hang])
 async def test_cut_off_leader_serves_no_stale_read(fault: Any) -> None:
     """A majority must confirm the leader by replying to messages that were sent after the call."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         old = cluster.leader
         name = cluster.name_of(old)
         rest = [other for other in 'abc' if other != name]
@@ -230,7 +230,7 @@ async def test_read_does_not_use_the_reply_to_a_read_that_was_cancelled() -> Non
     The first reply arrives after the second read was requested, and is from before the command
     (thesis §6.4).
     """
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         kinds = [MessageKind.READ_INDEX]
         cluster.network.add(delay_reply(2 * HEARTBEAT), sender='b', kinds=kinds)
         first = asyncio.create_task(cluster['b'].ensure_linearizable())
@@ -246,7 +246,7 @@ async def test_read_does_not_use_the_reply_to_a_read_that_was_cancelled() -> Non
 
 async def test_confirmed_read_raises_overloaded_if_the_node_lags_behind() -> None:
     """The leader has confirmed the read, but a processor delays the application of the log."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         node, gate = cluster['a'], cluster.ledgers['a'].gate
         gate.clear()
         calls = [asyncio.create_task(node.enqueue('add when open', timeout=60)) for _ in range(2)]
@@ -260,7 +260,7 @@ async def test_confirmed_read_raises_overloaded_if_the_node_lags_behind() -> Non
 
 
 async def test_read_is_retried_until_a_new_leader_is_elected() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         old = cluster.leader
         follower = cluster.followers[0]
         await old.execute('add', 1)
@@ -269,7 +269,7 @@ async def test_read_is_retried_until_a_new_leader_is_elected() -> None:
 
 
 async def test_default_timeout_of_reads_is_5_seconds() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off(*'abc', fault=hang)
         await cluster.until(lambda: not cluster.leaders)
         loop = asyncio.get_running_loop()
@@ -282,7 +282,7 @@ async def test_default_timeout_of_reads_is_5_seconds() -> None:
 
 async def test_concurrent_reads_share_a_round_of_messages() -> None:
     """Two thousand reads need fewer than 100 messages."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 1)
         before = cluster.network.sent.total()
         await asyncio.gather(*(cluster['b'].ensure_linearizable() for _ in range(1000)))
@@ -292,7 +292,7 @@ async def test_concurrent_reads_share_a_round_of_messages() -> None:
 
 async def test_read_does_not_wait_for_later_commands() -> None:
     """If it waited for them, it might never return while another caller sends commands."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         follower = cluster.followers[0]
         await cluster.leader.execute('add', 0)
         writing = True
@@ -310,7 +310,7 @@ async def test_read_does_not_wait_for_later_commands() -> None:
 
 async def test_read_does_not_wait_for_the_processor_of_a_later_command() -> None:
     """The node receives both commands in one message. The second one takes long on this node."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         leader, follower = cluster.leader, cluster.followers[0]
         name = cluster.name_of(follower)
         ledger = cluster.ledgers[name]

@@ -17,7 +17,14 @@ from consensual.raft.errors import (
     TooLarge,
     UnknownAction,
 )
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, hang, jitter, swallow_reply
+from tests.support.cluster import (
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    NodeCluster,
+    hang,
+    jitter,
+    swallow_reply,
+)
 from tests.support.marks import in_virtual_time, seeds
 
 pytestmark = in_virtual_time
@@ -43,7 +50,7 @@ def submit(node: Node, session: int, sequence: int, value: int, **options: Any) 
 @pytest.mark.parametrize('name', 'abc')
 async def test_client_can_open_a_session_on_any_member(name: str) -> None:
     """The id of a session is the index of the entry that opened it."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         first = await open_session(cluster[name])
         second = await open_session(cluster['b'])
         assert 0 < first < second <= cluster.leader.status.commit_index
@@ -53,7 +60,7 @@ async def test_client_can_open_a_session_on_any_member(name: str) -> None:
 
 async def test_repeated_command_returns_its_first_result_on_every_member() -> None:
     """The session and the sequence number identify a command."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         session = await open_session(cluster['a'])
         outcomes = [await submit(cluster[name], session, sequence=0, value=7) for name in 'abcab']
         assert outcomes == [1] * 5
@@ -63,7 +70,7 @@ async def test_repeated_command_returns_its_first_result_on_every_member() -> No
 
 async def test_repeated_command_fails_again_if_its_processor_failed() -> None:
     """The session table keeps exceptions like results."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         session = await open_session(cluster['a'])
         for name in 'ab':
             numbers = {'session': session, 'sequence': 0, 'lowest': 0}
@@ -74,7 +81,7 @@ async def test_repeated_command_fails_again_if_its_processor_failed() -> None:
 
 async def test_concurrent_copies_of_a_command_get_the_same_result() -> None:
     """A client that lost its connection may send a command again before it is applied."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         follower = cluster.followers[0]
         session = await open_session(follower)
         futures = [submit(follower, session, sequence=0, value=7) for _ in range(3)]
@@ -83,7 +90,7 @@ async def test_concurrent_copies_of_a_command_get_the_same_result() -> None:
 
 
 async def test_command_completes_if_one_of_its_two_callers_abandons_it() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         follower = cluster.followers[0]
         session = await open_session(follower)
         name = cluster.name_of(follower)
@@ -102,7 +109,7 @@ async def test_command_completes_if_one_of_its_two_callers_abandons_it() -> None
 
 async def test_retry_on_another_node_after_a_leader_crash_is_applied_once() -> None:
     """The followers stored the command, but their replies to the crashed leader were lost."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         leader = cluster.name_of(cluster.leader)
         session = await open_session(cluster[leader])
         await cluster.until_equal()
@@ -125,7 +132,7 @@ async def test_command_that_the_client_marked_as_completed_is_not_applied() -> N
 
     A copy of such a command that arrives late is refused.
     """
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         session = await open_session(cluster['a'])
         assert await submit(cluster['a'], session, sequence=3, value=7, lowest=3) == 1
         with pytest.raises(SessionLost, match='is marked as finished'):
@@ -136,7 +143,7 @@ async def test_command_that_the_client_marked_as_completed_is_not_applied() -> N
 
 async def test_sessions_may_use_the_same_sequence_numbers() -> None:
     """Three clients and the program of the node itself run commands at the same time."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         sessions = [await open_session(cluster['b']) for _ in range(3)]
         calls = [
             submit(cluster['b'], session, sequence=n, value=0)
@@ -152,7 +159,7 @@ async def test_client_command_opens_no_session_for_the_node() -> None:
 
     So the log grows by two entries: one opens the session of the client, one is its command.
     """
-    async with Cluster('a', idle='b') as cluster:
+    async with NodeCluster('a', idle='b') as cluster:
         await cluster['a'].attach_nodes([cluster['b'].url])
         last = cluster['b'].status.last_index
         session = await open_session(cluster['b'])
@@ -164,7 +171,7 @@ async def test_client_command_opens_no_session_for_the_node() -> None:
 async def test_retries_are_applied_once_despite_delays_and_changes_of_leader(seed: int) -> None:
     """A client sends each command to random members until it succeeds."""
     random = Random(seed)
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(jitter(random, HEARTBEAT))
         session = await open_session(cluster['a'])
 
@@ -196,7 +203,7 @@ async def test_retries_are_applied_once_despite_delays_and_changes_of_leader(see
 
 async def test_lagging_node_gets_the_result_of_a_command_from_a_snapshot() -> None:
     """Node c is cut off, and gets a snapshot later. That contains the results of the session."""
-    async with Cluster('abc', snapshot_every=10) as cluster:
+    async with NodeCluster('abc', snapshot_every=10) as cluster:
         session = await open_session(cluster['a'])
         assert await submit(cluster['a'], session, sequence=0, value=7) == 1
         cluster.network.cut_off('c', fault=hang)
@@ -230,7 +237,7 @@ async def test_lagging_node_gets_the_result_of_a_command_from_a_snapshot() -> No
 async def test_invalid_client_command_is_not_added_to_the_log(
     action: str, text: str, numbers: dict[str, Any], error: type[Exception]
 ) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         last = cluster['a'].status.last_index
         chosen: dict[str, Any] = {'session': 1, 'sequence': 0, 'lowest': 0, 'timeout': 5.0}
         with pytest.raises(error):
@@ -240,7 +247,7 @@ async def test_invalid_client_command_is_not_added_to_the_log(
 
 async def test_client_calls_fail_on_a_node_that_is_not_running() -> None:
     """Node b was never used, so it has not started yet, and node a is stopped."""
-    async with Cluster('a', idle='b') as cluster:
+    async with NodeCluster('a', idle='b') as cluster:
         with pytest.raises(NodeStopped, match='b is not running'):
             cluster['b'].client_sessions.open_session(1.0)
         assert cluster['a'].client_sessions.leader == 'memory://a/'
@@ -252,7 +259,7 @@ async def test_client_calls_fail_on_a_node_that_is_not_running() -> None:
 
 async def test_repr_of_a_call_does_not_show_its_parameters() -> None:
     """Error reporters record the `repr` of local variables."""
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         sessions = cluster['a'].client_sessions
         session = await sessions.open_session(timeout=5.0).future
         call = sessions.execute('add', '"sesame"', session=session, sequence=0, lowest=0, timeout=5)

@@ -7,7 +7,7 @@ import pytest
 
 from consensual.raft import MessageKind, Node
 from consensual.raft.errors import OutcomeUnknown
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, cut, delay, lose_reply
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, cut, delay, lose_reply
 from tests.support.marks import in_virtual_time
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
@@ -37,7 +37,7 @@ async def outcome_of(call: Awaitable[int]) -> object:
 
 async def test_commands_of_an_idle_node_are_applied_in_a_new_session() -> None:
     """The commands were never sent in the evicted session, so they cannot have been applied."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         for name in 'abc':
             await cluster[name].execute('add', name)
         await evict_all_sessions(cluster['a'])
@@ -55,7 +55,7 @@ async def test_commands_sent_during_the_eviction_are_applied_once(fault: object)
     All copies name the evicted session, so none is applied. Then the node sends the commands in a
     new one.
     """
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         follower = cluster.followers[0]
         await follower.execute('add', 'before')
         name = cluster.name_of(follower)
@@ -73,7 +73,7 @@ async def test_commands_sent_during_the_eviction_are_applied_once(fault: object)
 
 async def test_commands_are_applied_once_if_the_leader_changes_after_the_eviction() -> None:
     """The commands are sent to both leaders, in the evicted session."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         follower, other = cluster.followers
         await follower.execute('add', 'before')
         leader = cluster.name_of(cluster.leader)

@@ -13,7 +13,7 @@ import pytest
 from consensual.raft import MessageKind, Node
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import OutcomeUnknown, SessionLost
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, Deliver, answer, cut
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Deliver, NodeCluster, answer, cut
 from tests.support.limits import RESULT_LIMIT
 from tests.support.marks import in_virtual_time
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
@@ -34,7 +34,7 @@ async def start(call: Awaitable[Any]) -> 'asyncio.Future[Any]':
 
 
 async def accept_and_lose(
-    cluster: Cluster, node: Node, call: Awaitable[Any]
+    cluster: NodeCluster, node: Node, call: Awaitable[Any]
 ) -> 'asyncio.Future[Any]':
     """Start a call. Its node gets the reply of a leader that accepts it, but no log has it."""
     replies: list[Any] = []
@@ -51,13 +51,13 @@ async def accept_and_lose(
     return future
 
 
-async def send_all_again(cluster: Cluster) -> None:
+async def send_all_again(cluster: NodeCluster) -> None:
     """Change the leader, so that the nodes send all their pending commands again."""
     assert await cluster.leader.transfer_leadership(cluster.followers[1].url) is None
     cluster.network.heal()
 
 
-async def entries_of(cluster: Cluster) -> list[list[str]]:
+async def entries_of(cluster: NodeCluster) -> list[list[str]]:
     """Return the sorted entries of each node's ledger, once all nodes have applied everything."""
     await asyncio.sleep(ELECTION_TIMEOUT)
     await cluster.until_equal()
@@ -67,7 +67,7 @@ async def entries_of(cluster: Cluster) -> list[list[str]]:
 @pytest.mark.parametrize('padding', [0, 30_000], ids=['in one batch', 'in two entries'])
 async def test_overtaken_command_and_a_later_one_are_applied_once(padding: int) -> None:
     """The first is rejected, and gets a new number. The session still exists for the second."""
-    async with Cluster('abc', processors=PROCESSORS) as cluster:
+    async with NodeCluster('abc', processors=PROCESSORS) as cluster:
         node = cluster.followers[0]
         lost = await accept_and_lose(cluster, node, node.execute('add', 'lost', timeout=60))
         cluster.network.add(cut, receiver=cluster.name_of(node))
@@ -103,7 +103,7 @@ async def test_overtaken_command_is_not_sent_again_if_a_snapshot_may_contain_it(
 
 
 async def test_only_the_overtaken_command_of_a_client_is_rejected() -> None:
-    async with Cluster('abc', processors=PROCESSORS) as cluster:
+    async with NodeCluster('abc', processors=PROCESSORS) as cluster:
         node = cluster.followers[0]
         session = await node.client_sessions.open_session(timeout=5.0).future
 

@@ -11,7 +11,7 @@ import pytest
 from consensual.raft import MessageKind
 from consensual.raft.driver.background import results
 from consensual.raft.errors import SessionLost
-from tests.support.cluster import Cluster, cut
+from tests.support.cluster import NodeCluster, cut
 from tests.support.limits import RESULT_LIMIT, set_limits
 from tests.support.marks import in_virtual_time
 
@@ -21,14 +21,14 @@ PROCESSORS = {'read': 'x'.__mul__}
 """A command that returns a text of a given length."""
 
 
-async def call_once(cluster: Cluster, name: str, action: str, value: int) -> int:
+async def call_once(cluster: NodeCluster, name: str, action: str, value: int) -> int:
     """Call a command as a client that leaves after it. Return the client's session."""
     session: int = await cluster[name].client_sessions.open_session(timeout=5.0).future
     await call(cluster, name, session, action, value)
     return session
 
 
-async def call(cluster: Cluster, name: str, session: int, action: str, value: int) -> Any:
+async def call(cluster: NodeCluster, name: str, session: int, action: str, value: int) -> Any:
     """Send the first command of a session, perhaps once more, and return its result."""
     return (
         await cluster[name]
@@ -39,7 +39,7 @@ async def call(cluster: Cluster, name: str, session: int, action: str, value: in
     )
 
 
-async def snapshot_sizes(cluster: Cluster) -> list[int]:
+async def snapshot_sizes(cluster: NodeCluster) -> list[int]:
     """Return the size of a new snapshot of each node."""
     await cluster.until_equal()
     for node in cluster.nodes.values():
@@ -50,7 +50,7 @@ async def snapshot_sizes(cluster: Cluster) -> list[int]:
 @pytest.mark.more
 async def test_results_of_clients_that_have_left_are_limited_in_total() -> None:
     """Those of the clients that were active last are kept."""
-    async with Cluster('abc', processors=PROCESSORS) as cluster:
+    async with NodeCluster('abc', processors=PROCESSORS) as cluster:
         size = RESULT_LIMIT // 10
         sessions = [await call_once(cluster, name, 'read', size) for name in 'abc' * 10]
         await asyncio.sleep(1.0)
@@ -66,7 +66,7 @@ async def test_command_whose_result_was_given_up_is_not_applied_again(
 ) -> None:
     set_limits(monkeypatch, result_limit=0)
     monkeypatch.setattr(results, 'COUNTED_SIZE', 0)
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         session = await call_once(cluster, 'a', 'add', 7)
         await asyncio.sleep(1.0)
         for name in 'abc':
@@ -81,7 +81,7 @@ async def test_small_results_are_kept_however_many_there_are(
 ) -> None:
     """Every session has a share of the limit, which the large results of others do not reduce."""
     set_limits(monkeypatch, result_limit=100 * 1024)
-    async with Cluster('abc', processors=PROCESSORS) as cluster:
+    async with NodeCluster('abc', processors=PROCESSORS) as cluster:
         small = await call_once(cluster, 'a', 'read', 10)
         for _ in range(5):
             await call_once(cluster, 'a', 'read', 50 * 1024)
@@ -95,7 +95,7 @@ async def test_results_of_a_client_that_has_ended_are_dropped(name: str) -> None
 
     Small results are not worth an entry in the log.
     """
-    async with Cluster('abc', processors=PROCESSORS) as cluster:
+    async with NodeCluster('abc', processors=PROCESSORS) as cluster:
         large, small = [await call_once(cluster, name, 'read', size) for size in (10**6, 10)]
         before = cluster.leader.status.last_index
         cluster.network.add(cut, kinds=[MessageKind.PROPOSE])
@@ -117,7 +117,7 @@ async def test_all_results_are_kept_beside_nodes_of_release_1(
     monkeypatch.setattr('consensual.raft.node.describe', lambda *_: None)
     set_limits(monkeypatch, result_limit=0)
     monkeypatch.setattr(results, 'COUNTED_SIZE', 0)
-    async with Cluster('abc', processors=PROCESSORS) as cluster:
+    async with NodeCluster('abc', processors=PROCESSORS) as cluster:
         assert cluster['a'].status.in_use == 'consensual 1'
         session = await call_once(cluster, 'a', 'read', 5000)
         cluster['a'].client_sessions.close_session(session)

@@ -8,7 +8,7 @@ import pytest
 from consensual.raft import Node
 from consensual.raft.errors import NoLeader, OutcomeUnknown
 from tests.support.blockable_loop import BlockableLoop
-from tests.support.cluster import Cluster, join
+from tests.support.cluster import NodeCluster, join
 from tests.support.limits import set_limits
 from tests.unit.raft.node.blockable import on_blockable_loop
 from tests.unit.raft.node.overloading import rush
@@ -19,7 +19,7 @@ LINES, PAUSE = 500, 10.0
 """A capture reads that many lines, in that many seconds."""
 
 
-class SlowCaptures(Cluster):
+class SlowCaptures(NodeCluster):
     """Three nodes, of which `a` leads. A capture takes `PAUSE` seconds."""
 
     def __init__(self) -> None:

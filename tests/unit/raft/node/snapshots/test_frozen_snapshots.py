@@ -14,7 +14,7 @@ from consensual.raft import unshared
 from consensual.raft.driver.apply.machine import GuardedMachine
 from consensual.raft.driver.apply.snapshot_codec import encode_copy, freeze
 from consensual.raft.errors import SnapshotFailed
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.unit.raft.node.blockable import on_blockable_loop
 from tests.unit.raft.node.snapshots.nested_values import surround
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
@@ -42,7 +42,7 @@ class Bank:
 @on_blockable_loop
 async def test_command_during_a_shallow_snapshot_is_applied_once(monkeypatch):
     monkeypatch.setattr('consensual.raft.driver.apply.capture.SLICE_TIME', -1)  # a large state
-    async with Cluster('a', state_machine=Bank()) as cluster:
+    async with NodeCluster('a', state_machine=Bank()) as cluster:
         threads = PausableExecutor()
         threads.pause()
         taking = asyncio.create_task(cluster['a'].operations.take_snapshot())

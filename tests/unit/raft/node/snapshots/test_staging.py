@@ -8,7 +8,7 @@ import pytest
 from consensual.raft import Write
 from consensual.raft.errors import NodeStopped, StorageFailed
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -51,7 +51,7 @@ class StagingStorage(MemoryStorage):
         super().close()
 
 
-async def start_lone_node(cluster: Cluster) -> StagingStorage:
+async def start_lone_node(cluster: NodeCluster) -> StagingStorage:
     """Start a cluster of one node, a, which has applied a command. Return its storage."""
     storage = StagingStorage()
     cluster.make('a', storage=storage)
@@ -62,7 +62,7 @@ async def start_lone_node(cluster: Cluster) -> StagingStorage:
 
 
 async def test_snapshot_is_staged_before_the_write_that_refers_to_it() -> None:
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         storage = await start_lone_node(cluster)
         await cluster['a'].take_snapshot()
         assert storage.steps == ['staging', 'staged', 'written']
@@ -71,7 +71,7 @@ async def test_snapshot_is_staged_before_the_write_that_refers_to_it() -> None:
 
 async def test_commands_are_committed_while_a_snapshot_is_staged() -> None:
     """The snapshot contains only the commands that were applied when it was taken."""
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         storage = await start_lone_node(cluster)
         storage.open.clear()
         covered = cluster['a'].status.applied_index
@@ -89,7 +89,7 @@ async def test_commands_are_committed_while_a_snapshot_is_staged() -> None:
 @pytest.mark.parametrize('error', [OSError(5, 'no disk'), asyncio.CancelledError()])
 async def test_node_stops_if_staging_fails(error: BaseException) -> None:
     """docs/design.md §4, Storage: nothing is acknowledged after a failed write."""
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         storage = await start_lone_node(cluster)
         storage.error = error
         with pytest.raises(StorageFailed, match='a write failed'):
@@ -99,7 +99,7 @@ async def test_node_stops_if_staging_fails(error: BaseException) -> None:
 
 
 async def test_stop_cancels_staging_before_it_closes_the_storage() -> None:
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         storage = await start_lone_node(cluster)
         storage.open.clear()
         taking = asyncio.create_task(cluster['a'].take_snapshot())

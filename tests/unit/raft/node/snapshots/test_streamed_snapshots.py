@@ -21,7 +21,7 @@ from consensual.raft.errors import SnapshotFailed, StorageCorrupted
 from consensual.raft.interfaces import SnapshotData, streaming_of
 from consensual.storage import MemoryStorage, SQLiteStorage
 from consensual.storage.backup import read_backup, write_backup
-from tests.support.cluster import Cluster, hang, urls_of
+from tests.support.cluster import NodeCluster, hang, urls_of
 from tests.support.objects.clusters import use_protocol
 from tests.support.waiting import until
 
@@ -47,7 +47,7 @@ class Streaming(Plain):
         return await super().load_streamed()
 
 
-async def fill(cluster: Cluster) -> None:
+async def fill(cluster: NodeCluster) -> None:
     for text in TEXTS:
         await cluster['a'].execute('add', text, timeout=60)
     await cluster['a'].take_snapshot()
@@ -62,7 +62,9 @@ async def test_new_member_gets_a_stored_snapshot_and_restarts_with_it(
     monkeypatch.setattr(capture, 'SLICE_TIME', slice_time)
     monkeypatch.setattr(snapshots, 'SNAPSHOT_LIMIT', 100)  # it is only for earlier releases
     storages = {'a': Streaming(tmp_path / 'a'), 'b': cls(tmp_path / 'b')}
-    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
+    async with NodeCluster(
+        'a', idle='b', storages=storages, snapshot_every=2, **OPTIONS
+    ) as cluster:
         await fill(cluster)
         assert await cluster['a'].attach_nodes(urls_of('b')) is None
         assert [type(each.written) for each in storages.values()] == [SnapshotData, kind]
@@ -77,7 +79,9 @@ async def test_new_member_gets_a_stored_snapshot_and_restarts_with_it(
 async def test_stored_piece_is_read_once_for_a_batch_of_chunks(tmp_path: Path) -> None:
     """The first chunk is read alone, and the other seven of the window together."""
     storages = {'a': Streaming(tmp_path / 'a')}
-    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
+    async with NodeCluster(
+        'a', idle='b', storages=storages, snapshot_every=2, **OPTIONS
+    ) as cluster:
         await fill(cluster)
         data = storages['a'].written
         data.read_chunk = Mock(wraps=data.read_chunk)
@@ -91,7 +95,7 @@ async def test_stored_piece_is_read_once_for_a_batch_of_chunks(tmp_path: Path) -
 @pytest.mark.more
 async def test_streamed_backup_is_restored_by_any_storage_and_stays_usable(tmp_path: Path) -> None:
     storages = {name: SQLiteStorage(tmp_path / name) for name in 'ab'} | {'c': MemoryStorage()}
-    async with Cluster('a', idle='bc', storages=storages, **OPTIONS) as cluster:
+    async with NodeCluster('a', idle='bc', storages=storages, **OPTIONS) as cluster:
         await fill(cluster)
         plain: Any = await cluster['a'].operations.back_up()
         streamed: Any = await cluster['a'].operations.back_up(streamed=True)
@@ -117,7 +121,9 @@ async def test_leader_replaces_a_snapshot_that_is_damaged_in_its_file(
                 file.write(b'v')
 
     storages = {'a': SQLiteStorage(tmp_path / 'a')}
-    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
+    async with NodeCluster(
+        'a', idle='b', storages=storages, snapshot_every=2, **OPTIONS
+    ) as cluster:
         for _ in range(4):  # more than SQLite caches
             await fill(cluster)
         await cluster['a'].execute('add', 1, timeout=60)  # it follows the snapshot's checkpoint
@@ -131,7 +137,9 @@ async def test_leader_replaces_a_snapshot_that_is_damaged_in_its_file(
 @pytest.mark.more
 async def test_damaged_snapshot_is_a_problem_until_it_is_replaced(tmp_path: Path) -> None:
     storages = {'a': Streaming(tmp_path / 'a')}
-    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **OPTIONS) as cluster:
+    async with NodeCluster(
+        'a', idle='b', storages=storages, snapshot_every=2, **OPTIONS
+    ) as cluster:
         await fill(cluster)
         storages['a'].written.read_chunk = Mock(side_effect=StorageCorrupted('damaged'))
         cluster.ledgers['a'].entries.append(object())  # so that the next snapshot fails
@@ -159,7 +167,7 @@ async def test_snapshot_beyond_the_limit_of_earlier_releases_fails_and_the_log_s
 ) -> None:
     use_protocol(monkeypatch, 3)
     monkeypatch.setattr(snapshots, 'SNAPSHOT_LIMIT', 1000)
-    async with Cluster('a', **OPTIONS) as cluster:
+    async with NodeCluster('a', **OPTIONS) as cluster:
         await cluster['a'].take_snapshot()
         index = cluster['a'].status.snapshot_index
         await cluster['a'].execute('add', 'x' * 1000)
@@ -174,7 +182,9 @@ async def test_same_node_sends_its_snapshot_after_a_restart_and_frees_old_ones(
 ) -> None:
     storages = {name: SQLiteStorage(tmp_path / name) for name in 'ab'}
     options = OPTIONS | {'election_timeout': 1}  # a restart waits for an election
-    async with Cluster('a', idle='b', storages=storages, snapshot_every=2, **options) as cluster:
+    async with NodeCluster(
+        'a', idle='b', storages=storages, snapshot_every=2, **options
+    ) as cluster:
         await fill(cluster)
         await cluster['a'].stop()
         await cluster['a'].start()

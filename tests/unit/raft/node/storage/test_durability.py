@@ -18,7 +18,7 @@ from consensual.raft.errors import (
     StorageLocked,
 )
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, urls_of
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, urls_of
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage, Gate
 
@@ -37,7 +37,7 @@ async def test_commands_are_committed_under_load_although_each_write_takes_300_m
         await asyncio.sleep(write_time)
 
     storages = {name: MemoryStorage(durable_after=write) for name in 'abc'}
-    async with Cluster('abc', storages=storages) as cluster:
+    async with NodeCluster('abc', storages=storages) as cluster:
         write_time = 0.3
         calls = []
         for number in range(200):
@@ -49,7 +49,7 @@ async def test_commands_are_committed_under_load_although_each_write_takes_300_m
 async def test_lone_member_acknowledges_only_durable_commands() -> None:
     """docs/design.md §3: a leader counts itself only when its own write is durable."""
     gate = Gate()
-    async with Cluster('a', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
+    async with NodeCluster('a', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         cluster.before_stop = gate.open.set
         gate.open.clear()
@@ -65,7 +65,7 @@ async def test_follower_acknowledges_only_durable_entries() -> None:
     """Without the disks of both followers, the leader cannot commit."""
     gates = {name: Gate() for name in 'abc'}
     storages = {name: MemoryStorage(durable_after=gates[name]) for name in 'abc'}
-    async with Cluster('abc', storages=storages) as cluster:
+    async with NodeCluster('abc', storages=storages) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         await cluster.until_equal()
         followers = [cluster.name_of(node) for node in cluster.followers]
@@ -83,7 +83,7 @@ async def test_follower_acknowledges_only_durable_entries() -> None:
 async def test_solo_and_detach_return_only_when_their_writes_are_durable() -> None:
     """The first call of `detach` leaves the cluster, and the second one erases the data."""
     gate = Gate()
-    async with Cluster('', storage=MemoryStorage(durable_after=gate)) as cluster:
+    async with NodeCluster('', storage=MemoryStorage(durable_after=gate)) as cluster:
         node = cluster.make('a')
         cluster.before_stop = gate.open.set
         for operation in node.solo, node.detach, node.detach:
@@ -101,7 +101,7 @@ async def test_failed_write_stops_the_node_and_acknowledges_nothing(
 ) -> None:
     """The node can be started again when the disk works."""
     gate = Gate()
-    async with Cluster('a', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
+    async with NodeCluster('a', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         gate.error = error
         with pytest.raises((StorageFailed, OutcomeUnknown), match=str(error.args[-1])):
@@ -121,7 +121,9 @@ async def test_failed_write_stops_the_node_and_acknowledges_nothing(
 async def test_failed_write_fails_all_waiting_calls(call: str) -> None:
     """`watch` ends without an error."""
     gate = Gate()
-    async with Cluster('a', idle='b', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
+    async with NodeCluster(
+        'a', idle='b', storages={'a': MemoryStorage(durable_after=gate)}
+    ) as cluster:
         await cluster['a'].execute('add', 0)
         cluster.before_stop = gate.open.set
         gate.open.clear()
@@ -169,7 +171,7 @@ async def test_any_exception_of_a_write_stops_the_node(
 ) -> None:
     """`write` can raise it, or the awaitable that it returns."""
     storage = FaultyStorage(write_delay=HEARTBEAT / 10 if is_awaited else 0)
-    async with Cluster('a', storages={'a': storage}) as cluster:
+    async with NodeCluster('a', storages={'a': storage}) as cluster:
         await cluster['a'].execute('add', 0)
         storage.write_error = error
         async with asyncio.timeout(20):
@@ -184,7 +186,7 @@ async def test_any_exception_of_a_write_stops_the_node(
 async def test_command_may_be_applied_although_the_write_of_the_leader_failed() -> None:
     """The leader sends a command while it writes it. So the error must not say "not applied"."""
     gate = Gate()
-    async with Cluster('abc', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
+    async with NodeCluster('abc', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         gate.error = OSError(28, 'No space left on device')
         try:
@@ -202,7 +204,7 @@ async def test_start_fails_if_the_storage_cannot_be_loaded(error: Exception) -> 
     """A later start tries again."""
     storage = FaultyStorage()
     storage.load_error = error
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         node = cluster.make('a', storage=storage)
         for _ in range(2):
             with pytest.raises((OSError, ValueError, ConsensualError), match=str(error)):
@@ -216,7 +218,7 @@ async def test_error_of_load_is_reported_as_storage_failed() -> None:
     """`solo` returns its text, although the storage raised an `OSError`."""
     storage = FaultyStorage()
     storage.load_error = OSError('disk on fire')
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         node = cluster.make('a', storage=storage)
         assert 'disk on fire' in str(await node.solo())
         with pytest.raises(StorageFailed, match='disk on fire'):
@@ -226,7 +228,7 @@ async def test_error_of_load_is_reported_as_storage_failed() -> None:
 @pytest.mark.parametrize('count', [0, 1, 300])
 async def test_cluster_recovers_after_all_nodes_have_crashed(count: int) -> None:
     """The new state machines are empty, and get each command once from the log."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await asyncio.gather(*(cluster['b'].execute('add', number) for number in range(count)))
         cluster_id = cluster['a'].status.cluster_id
         for name in 'abc':
@@ -244,7 +246,7 @@ async def test_cluster_recovers_after_all_nodes_have_crashed(count: int) -> None
 
 async def test_repeated_crashes_neither_lose_nor_repeat_commands() -> None:
     """A node crashes in each round, at different points of a pending command."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         done = 0
         for round_ in range(12):
             name = 'abc'[round_ % 3]
@@ -269,7 +271,7 @@ async def test_crash_loses_only_commands_that_were_not_acknowledged() -> None:
     """The term, which is durable, does not go back."""
     gate = Gate()
     storage = MemoryStorage(durable_after=gate)
-    async with Cluster('a', storages={'a': storage}) as cluster:
+    async with NodeCluster('a', storages={'a': storage}) as cluster:
         assert await cluster['a'].execute('add', 0) == 1
         gate.open.clear()
         call = asyncio.create_task(cluster['a'].execute('add', 1, timeout=60))
@@ -310,7 +312,7 @@ async def test_storage_can_have_async_methods() -> None:
             self.inner.close()
 
     storages = {name: Asynchronous() for name in 'ab'}
-    async with Cluster('ab', storages=storages) as cluster:
+    async with NodeCluster('ab', storages=storages) as cluster:
         await asyncio.gather(*(cluster['b'].execute('add', number) for number in range(100)))
         assert storages['a'].writes < 60, 'commands of one turn must share a write'
         await cluster['a'].stop()
@@ -321,7 +323,7 @@ async def test_storage_can_have_async_methods() -> None:
 
 async def test_restarted_nodes_elect_a_leader_before_they_have_applied_the_log() -> None:
     """Commands wait until the entries before them are applied."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         for _ in range(5):
             await cluster['a'].execute('add when open')
         for name in 'abc':

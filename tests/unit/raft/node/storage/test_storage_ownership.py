@@ -5,7 +5,7 @@ import pytest
 from consensual.raft import HardState, Stored
 from consensual.raft.errors import StorageMismatch
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage
 
@@ -15,7 +15,7 @@ pytestmark = in_virtual_time
 async def test_node_does_not_start_with_the_data_of_another_node() -> None:
     """The data contain the vote of that node. The error names both nodes, and a command to use."""
     storage = FaultyStorage()
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         owner, other = (cluster.make(name, storage=storage) for name in 'ab')
         assert await owner.solo() is None
         assert await owner.execute('add', 1) == 1
@@ -42,7 +42,7 @@ async def test_node_does_not_start_with_the_data_of_another_node() -> None:
 
 async def test_storage_keeps_its_owner_after_a_detach() -> None:
     storage = MemoryStorage()
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         owner = cluster.make('a', storage=storage)
         assert await owner.solo() is None
         assert await owner.detach() is None
@@ -58,7 +58,7 @@ async def test_storage_without_data_accepts_another_node(is_reset: bool) -> None
     The other node draws a new incarnation, so nothing that was promised to the first one counts.
     """
     storage = MemoryStorage()
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         first = cluster.make('a', storage=storage)
         await first.start()
         if is_reset:
@@ -79,7 +79,7 @@ async def test_storage_without_data_accepts_another_node(is_reset: bool) -> None
 
 
 async def test_attached_node_stores_its_id() -> None:
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         stored = cluster.storages['b'].copy_after_crash().load()
         assert stored.hard_state.node_id == 'b'
 
@@ -92,7 +92,7 @@ async def test_data_without_an_owner_belong_to_the_first_node_that_uses_them() -
             return super().load() or Stored(HardState(incarnation='an incarnation'))
 
     storage = Filled()
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         assert await cluster.make('a', storage=storage).solo() is None
         stored = storage.copy_after_crash().load()
         assert stored is not None

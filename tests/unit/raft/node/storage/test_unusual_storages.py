@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from consensual.storage import MemoryStorage
-from tests.support.cluster import Cluster
+from tests.support.cluster import NodeCluster
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage, Gate
 
@@ -23,7 +23,7 @@ class StorageWithLength(FaultyStorage):
 async def test_storage_that_is_falsy_is_used() -> None:
     """The node must not take a falsy storage for a missing argument."""
     storage = StorageWithLength()
-    async with Cluster('a', storage=storage):
+    async with NodeCluster('a', storage=storage):
         assert len(storage)
 
 
@@ -40,7 +40,7 @@ class StorageWithInvalidData(MemoryStorage):
 async def test_storage_is_closed_if_start_fails_on_invalid_data() -> None:
     """A storage is locked while a node uses it. The next start needs it again."""
     storage = StorageWithInvalidData()
-    async with Cluster('') as cluster:
+    async with NodeCluster('') as cluster:
         cluster.make('a', storage=storage)
         with pytest.raises(AttributeError):
             await cluster['a'].start()
@@ -57,7 +57,7 @@ async def test_leader_stays_leader_while_disks_of_followers_stall(seconds: float
     """
     gate = Gate()
     storages = {name: MemoryStorage(durable_after=gate) for name in 'bc'}
-    async with Cluster('abc', storages=storages) as cluster:
+    async with NodeCluster('abc', storages=storages) as cluster:
         await cluster.until_equal()
         gate.open.clear()
         call = asyncio.ensure_future(cluster['a'].execute('add', 1, timeout=60))

@@ -15,7 +15,7 @@ from consensual.raft.errors import ConsensualError
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
-    Cluster,
+    NodeCluster,
     hang,
     make_nodes,
     url_of,
@@ -153,7 +153,7 @@ class TestUrls:
     pytestmark = in_virtual_time
 
     async def test_urls_contain_all_other_members(self) -> None:
-        async with Cluster('abc') as cluster:
+        async with NodeCluster('abc') as cluster:
             await cluster.until_equal()
             for name in 'abc':
                 assert set(cluster[name].sender.urls) - {url_of(name)} == {
@@ -161,7 +161,7 @@ class TestUrls:
                 }
 
     async def test_urls_contain_a_new_node_while_it_is_being_attached(self) -> None:
-        async with Cluster('ab', idle='c', heartbeat=0.5) as cluster:
+        async with NodeCluster('ab', idle='c', heartbeat=0.5) as cluster:
             cluster.network.add(hang, receiver='c')
             call = asyncio.create_task(cluster['a'].attach_nodes(urls_of('c')))
             await asyncio.sleep(HEARTBEAT)
@@ -171,7 +171,7 @@ class TestUrls:
             assert url_of('c') not in cluster['a'].sender.urls, 'the leader still contacts the node'
 
     async def test_urls_contain_a_removed_node_until_it_knows_of_its_removal(self) -> None:
-        async with Cluster('abc') as cluster:
+        async with NodeCluster('abc') as cluster:
             cluster.network.cut_off('c')
             assert await cluster['a'].detach_nodes(urls_of('c')) is None
             assert url_of('c') in cluster['a'].sender.urls
@@ -181,13 +181,13 @@ class TestUrls:
             )
 
     async def test_urls_of_a_reset_node_contain_no_old_members(self) -> None:
-        async with Cluster('ab') as cluster:
+        async with NodeCluster('ab') as cluster:
             assert await cluster['b'].detach() is None
             assert await cluster['b'].detach() is None  # resets the detached node
             assert url_of('a') not in cluster['b'].sender.urls
 
     async def test_urls_after_solo_contain_no_old_members(self) -> None:
-        async with Cluster('ab') as cluster:
+        async with NodeCluster('ab') as cluster:
             assert await cluster['a'].solo() is None
             assert url_of('b') not in cluster['a'].sender.urls
 

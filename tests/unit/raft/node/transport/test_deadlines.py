@@ -17,9 +17,9 @@ from consensual.raft.errors import BulkFailed, OutcomeUnknown
 from consensual.raft.sansio import REQUEST_TYPES
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
-    Cluster,
     FaultySender,
     Network,
+    NodeCluster,
     delay,
     hang,
     url_of,
@@ -114,7 +114,7 @@ async def test_stall_of_one_peer_extends_no_call_to_another():
 
 async def test_reply_to_a_copy_completes_a_lost_call():
     calls = []
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 'opens the session')
         cluster.network.add(record(calls, hang), kinds=PROPOSE)
         large = asyncio.create_task(cluster['b'].execute('add', TEXT, timeout=200))
@@ -128,7 +128,7 @@ async def test_reply_to_a_copy_completes_a_lost_call():
 
 async def test_reply_to_a_copy_ends_the_stall():
     calls = []
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 'opens the session')
         cluster.network.add(hang, kinds=PROPOSE)
         asyncio.get_running_loop().call_later(10, cluster.network.heal)
@@ -141,7 +141,7 @@ async def test_reply_to_a_copy_ends_the_stall():
 
 async def test_copy_is_cancelled_when_the_extended_call_gets_its_reply():
     calls = []
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 'opens the session')
         cluster.network.add(record(calls, delay(3)), kinds=PROPOSE)
         assert await cluster['b'].execute('add', TEXT, timeout=200) == 2
@@ -151,7 +151,7 @@ async def test_copy_is_cancelled_when_the_extended_call_gets_its_reply():
 async def test_reliable_link_gets_no_copies(monkeypatch):
     monkeypatch.setattr(FaultySender, 'has_reliable_links', True)
     calls = []
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 'opens the session')
         cluster.network.add(record(calls, delay(12)), kinds=PROPOSE)
         assert await cluster['b'].execute('add', TEXT, timeout=200) == 2
@@ -167,7 +167,7 @@ async def test_abandoned_command_does_not_hold_up_later_ones(is_bulk):
         (outcome,) = [each async for each in outcomes]
         return outcome.result()
 
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await execute('opens the session', 5)
         cluster.network.add(hang, kinds=PROPOSE)
         with pytest.raises(BulkFailed if is_bulk else OutcomeUnknown):
@@ -178,7 +178,7 @@ async def test_abandoned_command_does_not_hold_up_later_ones(is_bulk):
 
 async def test_stopped_node_leaves_no_extended_call_open():
     calls = []
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 'opens the session')
         cluster.network.add(record(calls, hang), kinds=PROPOSE)
         assert await cluster['b'].enqueue('add', TEXT, timeout=10) is not None
@@ -215,7 +215,7 @@ async def test_follower_with_one_connection_for_each_peer_writes_again_after_an_
         return wait_for_turn
 
     is_cut = True
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         for peer in 'ab':
             cluster.network.add(one_at_a_time(peer), sender='c', receiver=peer)
         rule = cluster.network.add(hang, receiver='c')

@@ -16,7 +16,7 @@ import pytest
 
 from consensual.raft import RELEASE, MessageKind, Node
 from consensual.raft.errors import ConsensualError, InvalidMessage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Cluster, answer, fail
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, answer, fail
 from tests.support.ids import readable
 from tests.support.marks import in_virtual_time, seeds
 
@@ -26,7 +26,7 @@ pytestmark = in_virtual_time
 class MessageLog:
     """A copy of every message that the nodes of a cluster have received, in order."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: NodeCluster) -> None:
         self.messages: list[tuple[str, MessageKind, Any]] = []
         for name in cluster.nodes:
             receiver = cluster.network.nodes[name]
@@ -62,7 +62,7 @@ INVALID_MESSAGES = [
 @pytest.mark.parametrize('message', INVALID_MESSAGES, ids=readable)
 async def test_invalid_message_is_refused_and_changes_nothing(message: Any) -> None:
     """The node raises `InvalidMessage`, or replies that the protocol version is unknown."""
-    async with Cluster('ab') as cluster:
+    async with NodeCluster('ab') as cluster:
         await cluster.until_equal()
         before = [node.status for node in cluster.nodes.values()]
         for node, kind in product(cluster.nodes.values(), MessageKind):
@@ -78,7 +78,7 @@ async def test_invalid_message_is_refused_and_changes_nothing(message: Any) -> N
 
 @pytest.mark.parametrize('kind', [0, 99, -1, None, 'APPEND_ENTRIES', [], 1.5])
 async def test_unknown_kind_of_message_raises_invalid_message(kind: Any) -> None:
-    async with Cluster('a') as cluster:
+    async with NodeCluster('a') as cluster:
         with pytest.raises(InvalidMessage, match='kind'):
             await cluster['a'].receive(kind=kind, message={'version': 1})
 
@@ -112,7 +112,7 @@ async def test_corrupted_messages_do_not_change_a_node(seed: int) -> None:
     it has another incarnation since its reset (docs/design.md §4, Identity).
     """
     random = Random(seed)
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         log = MessageLog(cluster)
         assert await cluster['a'].attach_nodes([cluster['d'].url]) is None
         await asyncio.gather(*(cluster['abc'[n % 3]].execute('add', n) for n in range(10)))
@@ -138,7 +138,7 @@ async def test_corrupted_messages_do_not_change_a_node(seed: int) -> None:
 
 async def test_repeated_old_messages_have_no_effect() -> None:
     """All messages are delivered again in random order. No index, term or state goes back."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         log = MessageLog(cluster)
         for number in range(20):
             await cluster['abc'[number % 3]].execute('add', number)
@@ -164,7 +164,7 @@ async def test_repeated_old_messages_have_no_effect() -> None:
 
 
 async def test_messages_are_json_with_a_protocol_version() -> None:
-    async with Cluster('abc', idle='d') as cluster:
+    async with NodeCluster('abc', idle='d') as cluster:
         log = MessageLog(cluster)
         await cluster['b'].execute('add', 1)
         await cluster['b'].ensure_linearizable()
@@ -186,7 +186,7 @@ async def test_messages_are_json_with_a_protocol_version() -> None:
 
 async def test_message_of_another_protocol_version_is_refused() -> None:
     """docs/design.md §4, Order of checks: the version comes first. The refusal changes no term."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         log = MessageLog(cluster)
         await asyncio.sleep(2 * HEARTBEAT)
         name, kind, message = log.of_kind(MessageKind.APPEND_ENTRIES)[0]
@@ -221,7 +221,7 @@ async def test_message_of_another_protocol_version_is_refused() -> None:
 )
 async def test_invalid_replies_and_sender_errors_affect_only_one_follower(fault: Any) -> None:
     """The leader keeps its term and commits commands with the other follower."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         follower = cluster.name_of(cluster.followers[0])
         cluster.network.add(fault, receiver=follower)
         cluster.network.add(fault, sender=follower)
@@ -236,7 +236,7 @@ async def test_invalid_replies_and_sender_errors_affect_only_one_follower(fault:
 
 async def test_sender_that_raises_before_it_is_awaited_does_not_stop_the_node() -> None:
     """`send` is a plain function here, and raises instead of returning an awaitable."""
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         leader = cluster.leader
         sender = leader.sender
         calls = []

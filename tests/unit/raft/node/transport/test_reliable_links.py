@@ -13,8 +13,8 @@ from consensual.raft.driver.peers import has_reliable_links
 from consensual.raft.errors import LeadershipLost
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
-    Cluster,
     FaultySender,
+    NodeCluster,
     cut,
     delay,
     hang,
@@ -45,7 +45,7 @@ async def test_only_a_sender_that_says_so_has_reliable_links() -> None:
 
 
 async def test_late_proposal_is_sent_once() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 'opens the session')
         cluster.network.sent.clear()
         cluster.network.add(LATE, kinds=[MessageKind.PROPOSE])
@@ -54,14 +54,14 @@ async def test_late_proposal_is_sent_once() -> None:
 
 
 async def test_late_read_is_sent_once() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(LATE, kinds=[MessageKind.READ_INDEX])
         await cluster['b'].ensure_linearizable()
         assert cluster.network.sent['b', 'a', MessageKind.READ_INDEX] == 1
 
 
 async def test_late_chunk_is_sent_once() -> None:
-    async with Cluster('a', idle='b', snapshot_every=2) as cluster:
+    async with NodeCluster('a', idle='b', snapshot_every=2) as cluster:
         for number in range(10):
             await cluster['a'].execute('add', number)
         await cluster['a'].take_snapshot()
@@ -78,14 +78,14 @@ async def test_lost_proposal_is_retransmitted(
 ) -> None:
     """Only a sender that breaks its promise causes a long wait."""
     monkeypatch.setattr(FaultySender, 'has_reliable_links', is_reliable)
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(fault, kinds=[MessageKind.PROPOSE])
         asyncio.get_running_loop().call_later(ELECTION_TIMEOUT / 2, cluster.network.heal)
         assert await cluster['b'].execute('add', 'x', timeout=timeouts * ELECTION_TIMEOUT) == 1
 
 
 async def test_error_names_a_message_that_is_still_awaited() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(hang, kinds=[MessageKind.READ_INDEX])
         with pytest.raises(LeadershipLost, match='no reply in time'):
             await cluster['b'].ensure_linearizable(timeout=2 * ELECTION_TIMEOUT)

@@ -8,7 +8,7 @@ import pytest
 from consensual.raft import ReceiverUnavailable
 from consensual.raft.errors import NodeUnreachable, SnapshotFailed
 from consensual.raft.validation import hide_credentials
-from tests.support.cluster import Cluster, answer, fail, hang
+from tests.support.cluster import NodeCluster, answer, fail, hang
 from tests.support.marks import in_virtual_time
 
 pytestmark = in_virtual_time
@@ -24,7 +24,7 @@ def find(caplog: Log, words: str) -> list[str]:
 
 @pytest.mark.parametrize('voter', [True, False])
 async def test_attach_gives_the_reason_for_each_node(*, voter: bool) -> None:
-    async with Cluster('a', idle='bc') as cluster:
+    async with NodeCluster('a', idle='bc') as cluster:
         cluster.network.add(REFUSE, receiver='b')
         cluster.network.add(fail(ConnectionRefusedError('no socket')), receiver='c')
         urls = [cluster['b'].url, cluster['c'].url]
@@ -33,7 +33,7 @@ async def test_attach_gives_the_reason_for_each_node(*, voter: bool) -> None:
 
 
 async def test_leader_that_steps_down_gives_the_reasons(caplog: Log) -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(REFUSE, sender='a')
         await cluster.until_led('bc')
         await cluster.until(lambda: find(caplog, 'a is stepping down'))
@@ -41,7 +41,7 @@ async def test_leader_that_steps_down_gives_the_reasons(caplog: Log) -> None:
 
 
 async def test_refused_detach_names_silent_voters_without_a_known_reason() -> None:
-    async with Cluster('abcde') as cluster:
+    async with NodeCluster('abcde') as cluster:
         cluster.network.add(REFUSE, receiver='d')
         cluster.network.add(hang, receiver='e')
         await asyncio.sleep(1)
@@ -50,7 +50,7 @@ async def test_refused_detach_names_silent_voters_without_a_known_reason() -> No
 
 
 async def test_reason_of_an_earlier_outage_is_not_given(caplog: Log) -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(REFUSE, receiver='c')
         await asyncio.sleep(1)
         cluster.network.heal()
@@ -61,7 +61,7 @@ async def test_reason_of_an_earlier_outage_is_not_given(caplog: Log) -> None:
 
 
 async def test_problem_and_refused_operations_give_the_reason() -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.cut_off('c', fault=REFUSE)
         await asyncio.sleep(5)
         (problem,) = (it for it in cluster['a'].problems() if it.kind == 'silent')
@@ -74,7 +74,7 @@ async def test_problem_and_refused_operations_give_the_reason() -> None:
 
 async def test_reason_is_one_short_line_without_credentials() -> None:
     text = f'redis://ada:sesame@127.0.0.1 says\n\x1b[2J{"x " * 100_000}'
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(fail(ReceiverUnavailable(text)), receiver='c')
         error = (await cluster['a'].operations.report_members())[cluster['c'].url].error
     assert error.startswith(r'no reply (…@127.0.0.1 says\n\x1b[2J')
@@ -109,7 +109,7 @@ async def test_secret_is_neither_in_the_reason_nor_in_the_log(
     error: Exception, reason: str, caplog: Log
 ) -> None:
     caplog.set_level(logging.DEBUG, 'consensual')
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(fail(error), receiver='c')
         reports = await cluster['a'].operations.report_members()
     assert reports[cluster['c'].url].error == f'no reply ({reason})'
@@ -132,7 +132,7 @@ async def test_exception_is_logged_once_for_each_peer_and_class_in_an_outage(cap
         await asyncio.sleep(0.35)  # three heartbeats, and no election
         return sum(record.levelno == logging.ERROR for record in caplog.records)
 
-    async with Cluster('abcde', election_timeout=5) as cluster:
+    async with NodeCluster('abcde', election_timeout=5) as cluster:
         assert await count_during(OSError(), 'de') == 2
         assert await count_during(KeyError(), 'e') == 1
         assert await count_during(OSError(), 'e') == 0
@@ -144,7 +144,7 @@ async def test_exception_is_logged_once_for_each_peer_and_class_in_an_outage(cap
 
 
 async def test_invalid_reply_is_logged_once(caplog: Log) -> None:
-    async with Cluster('abc') as cluster:
+    async with NodeCluster('abc') as cluster:
         cluster.network.add(answer('text'), sender='a', receiver='c')
         await asyncio.sleep(5)
     assert len(find(caplog, 'invalid reply from')) == 1
