@@ -174,7 +174,7 @@ FOUNDED = (
         'a cluster forms only from the expected number of peers (docs/design.md §4)',
         0,
         killed_by=(
-            'tests/unit/raft/node/membership/test_changing_hosts.py',
+            'tests/unit/raft/node/membership/test_discovery_and_replacement.py',
             'test_cluster_forms_once_the_lookup_has_the_expected_number',
         ),
     ),
@@ -188,7 +188,7 @@ FOUNDED = (
         'a silent voter is removed only if the expected number remains (docs/design.md §4)',
         0,
         killed_by=(
-            'tests/unit/raft/node/membership/test_changing_hosts.py',
+            'tests/unit/raft/node/membership/test_discovery_and_replacement.py',
             'test_silent_voter_is_removed_only_if_the_expected_number_remains',
         ),
     ),

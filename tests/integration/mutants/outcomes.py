@@ -77,7 +77,7 @@ OUTCOMES = (
         'a reset erases the state machine (docs/design.md §2)',
         0,
         killed_by=(
-            'tests/unit/raft/node/membership/test_detach.py',
+            'tests/unit/raft/node/membership/test_removal.py',
             'test_detach_of_a_detached_node_resets_it',
         ),
     ),
