@@ -167,3 +167,15 @@ async def test_solo_returns_an_error_if_the_node_is_detached_meanwhile() -> None
             assert 'left its cluster' in str(await solo)
         gate.set()
         await call
+
+
+async def test_removed_node_stays_in_its_own_new_cluster_after_a_restart() -> None:
+    """After the restart, only the snapshot is known to be committed, and that has the removal."""
+    async with NodeCluster('abc') as cluster:
+        await cluster['a'].execute('add', 'x')
+        await cluster['b'].operations.leave()
+        await cluster['b'].operations.take_snapshot()
+        await cluster['b'].operations.solo()
+        await cluster['b'].operations.attach_nodes([cluster.make('d').url])
+        await cluster.recover('b').start()
+        assert await cluster['b'].execute('add', 'y') == 2
