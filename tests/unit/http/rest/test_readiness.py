@@ -4,7 +4,10 @@ import asyncio
 
 import pytest
 
+from consensual.collections import Queue
 from consensual.http.rest.routes import why_not_ready
+from consensual.objects.machine import ObjectMachine
+from consensual.objects.preparation import Preparation
 from consensual.raft.errors import ClusterForming
 from tests.support.cluster import ELECTION_TIMEOUT, NodeCluster, names_of, urls_of
 from tests.support.marks import in_virtual_time
@@ -32,3 +35,14 @@ async def test_no_node_is_ready_while_its_cluster_forms() -> None:
         assert await cluster['a'].execute('add', 'x', timeout=60) == 1
         for name in 'ab':
             assert why_not_ready(cluster[name]) is None
+
+
+async def test_node_is_not_ready_until_its_object_accepts_commands() -> None:
+    machine = ObjectMachine(Queue[int]())
+    async with NodeCluster('a', state_machine=machine) as cluster:
+        node = cluster['a']
+        preparation = Preparation(node, machine, timeout=5.0)
+        assert why_not_ready(node) is not None
+        await preparation.attempt()
+        assert why_not_ready(node) is None
+        assert await node.execute('put', {'item': 1}) == 1
