@@ -13,7 +13,7 @@ def check(seed, kind='fixed'):
 
 @pytest.mark.more
 def test_due_time_gets_one_job_runs_do_not_overlap_and_the_latest_runs_in_the_end():
-    for seed in range(2):
+    for seed in range(3):
         check(seed)
 
 
