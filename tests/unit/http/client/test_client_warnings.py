@@ -40,6 +40,26 @@ def test_each_outage_is_logged_once(simulation, caplog):
         node.restart()
 
 
+def test_frozen_node_is_logged_within_seconds(simulation, caplog):
+    (node,) = simulation.start_cluster(1)
+    node.pause()
+    client = simulation.client()
+    client.call(client.query('get', {'key': 'a'}, timeout=30))
+    simulation.run(5)
+    assert count(caplog, OUTAGE) == 1
+
+
+def test_pause_of_a_connecting_client_is_not_an_outage(simulation, caplog):
+    (node,) = simulation.start_cluster(1)
+    node.pause(5.1)
+    client = simulation.client()
+    call = client.call(client.query('get', {'key': 'a'}, timeout=30))
+    simulation.run(0.1)
+    client.pause(4.9)
+    call.result()
+    assert count(caplog, OUTAGE) == 0
+
+
 def test_short_restart_and_outage_without_calls_are_not_logged(simulation, caplog):
     (node,) = simulation.start_cluster(1)
     client = simulation.client()
