@@ -190,6 +190,26 @@ async def test_stopped_node_leaves_no_extended_call_open():
     assert (len(calls), count_open(calls)) == (count, 0)
 
 
+async def test_extended_call_to_a_removed_peer_is_cancelled():
+    calls = []
+    network = Network()
+    network.add(record(calls, hang))
+    loop, logger = asyncio.get_running_loop(), logging.getLogger(__name__)
+    client = PeerClient(network.sender('a'), url_of('a'), SETTINGS, loop, logger)
+    client.set_urls({'b': str(url_of('b'))})
+
+    def send(*_):
+        if client.knows('b'):
+            client.call(proposal(100_000), send, lambda _: True)
+
+    send()
+    await asyncio.sleep(20 * ELECTION_TIMEOUT)
+    assert time() - min(start for start, end in calls if end is None) > 5 * ELECTION_TIMEOUT
+    client.set_urls({})
+    await asyncio.sleep(2 * ELECTION_TIMEOUT)
+    assert count_open(calls) == 0
+
+
 @pytest.mark.parametrize('kind', MessageKind, ids=lambda kind: kind.name)
 async def test_lost_call_is_cancelled_although_no_other_call_follows(kind):
     calls = []
