@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from consensual import Cluster
 from consensual.collections import Queue
 from consensual.http.rest.routes import why_not_ready
 from consensual.objects.machine import ObjectMachine
@@ -41,8 +42,21 @@ async def test_node_is_not_ready_until_its_object_accepts_commands() -> None:
     machine = ObjectMachine(Queue[int]())
     async with NodeCluster('a', state_machine=machine) as cluster:
         node = cluster['a']
-        preparation = Preparation(node, machine, timeout=5.0)
+        preparation = Preparation(node, machine, timeout=5.0).begin()
         assert why_not_ready(node) is not None
-        await preparation.attempt()
+        await preparation
         assert why_not_ready(node) is None
         assert await node.execute('put', {'item': 1}) == 1
+
+
+@pytest.mark.parametrize(
+    'options', [dict, lambda: {'state': Queue[int]()}], ids=['locks', 'object']
+)
+async def test_embedded_node_is_ready_after_reset_and_solo(options) -> None:
+    """Its first call sets the initial state, and a load balancer sends none until it is ready."""
+    async with Cluster('memory://a', peers=['memory://a'], data=None, **options()) as cluster:
+        assert await cluster.node.detach() is None
+        await cluster.node.operations.reset()
+        await cluster.node.operations.solo()
+        await cluster.node.ensure_linearizable()
+        assert why_not_ready(cluster.node) is None
