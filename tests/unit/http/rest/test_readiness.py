@@ -12,6 +12,7 @@ from consensual.objects.preparation import Preparation
 from consensual.raft.errors import ClusterForming
 from tests.support.cluster import ELECTION_TIMEOUT, NodeCluster, names_of, urls_of
 from tests.support.marks import in_virtual_time
+from tests.support.waiting import until
 
 pytestmark = in_virtual_time
 
@@ -42,9 +43,9 @@ async def test_node_is_not_ready_until_its_object_accepts_commands() -> None:
     machine = ObjectMachine(Queue[int]())
     async with NodeCluster('a', state_machine=machine) as cluster:
         node = cluster['a']
-        preparation = Preparation(node, machine, timeout=5.0).begin()
+        preparation = Preparation(node, machine, timeout=5.0)
         assert why_not_ready(node) is not None
-        await preparation
+        await preparation.attempt()
         assert why_not_ready(node) is None
         assert await node.execute('put', {'item': 1}) == 1
 
@@ -53,10 +54,13 @@ async def test_node_is_not_ready_until_its_object_accepts_commands() -> None:
     'options', [dict, lambda: {'state': Queue[int]()}], ids=['locks', 'object']
 )
 async def test_embedded_node_is_ready_after_reset_and_solo(options) -> None:
-    """Its first call sets the initial state, and a load balancer sends none until it is ready."""
+    """A load balancer sends no call until the node is ready, so the probe must be enough."""
     async with Cluster('memory://a', peers=['memory://a'], data=None, **options()) as cluster:
         assert await cluster.node.detach() is None
         await cluster.node.operations.reset()
         await cluster.node.operations.solo()
         await cluster.node.ensure_linearizable()
-        assert why_not_ready(cluster.node) is None
+        assert why_not_ready(cluster.node) is not None
+        await until(lambda: why_not_ready(cluster.node) is None)
+        if options():
+            assert await cluster.node.execute('put', {'item': 1})
