@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from selenium.common import StaleElementReferenceException
+from selenium.common import NoSuchElementException, StaleElementReferenceException
 from selenium.webdriver import Chrome
 from selenium.webdriver.common.by import By
 from yarl import URL
@@ -13,8 +13,14 @@ from tests.support.browser import DESKTOP, set_screen
 
 
 async def until(condition: Callable[[], object]) -> None:
+    """Wait for a condition. It is false while the page has not drawn an element that it reads."""
+
+    def holds() -> object:
+        with suppress(NoSuchElementException):
+            return condition()
+
     async with asyncio.timeout(60):
-        while not await asyncio.to_thread(condition):  # noqa: ASYNC110 - the event is in the browser
+        while not await asyncio.to_thread(holds):  # noqa: ASYNC110 - the event is in the browser
             await asyncio.sleep(0.02)
 
 
