@@ -4,16 +4,16 @@ A call's *usual deadline* is an election timeout, plus a grace period that assum
 retry starts from nothing, so on a slower link, every attempt to send a large message would fail.
 Longer deadlines for all calls would instead delay the recovery from each lost message.
 
-So deadlines grow only in a *stall*: a period in which large calls to one peer keep timing out. A
-call is large if `SLOWEST_LINK` cannot carry it within an election timeout. One that begins `STALL`
-election timeouts into a stall is extended, to at most `PATIENCE` times the age of the stall. Late
-replies teach nothing, because a paused process would look like a slow link.
+So deadlines grow only in a *timeout streak*: a period in which large calls to one peer keep timing
+out. A call is large if `SLOWEST_LINK` cannot carry it within an election timeout. One that begins
+`SLOW_AFTER` election timeouts into a streak is extended, to at most `PATIENCE` times the age of the
+streak. Late replies teach nothing, because a paused process would look like a slow link.
 
 The extended call may be lost rather than slow. So copies of the request go beside it, one at a time
-for each peer, with the usual deadline. A reply to a copy completes the call, and ends the stall.
+for each peer, with the usual deadline. A reply to a copy completes the call, and ends the streak.
 
 Example: 200 kB need 14 s on the link, and the usual deadline is 1.3 s. The first four attempts
-fail. The fifth begins 5.2 s into the stall, so it may take 15.6 s, and succeeds.
+fail. The fifth begins 5.2 s into the streak, so it may take 15.6 s, and succeeds.
 """
 
 from math import inf
@@ -29,14 +29,14 @@ from consensual.raft.core.messages import (
     ReadIndex,
     Request,
 )
-from consensual.raft.core.progress import LATENESS, SLOW_LINK, SLOWEST_LINK, STALL
+from consensual.raft.core.progress import LATENESS, SLOW_AFTER, SLOW_LINK, SLOWEST_LINK
 from consensual.raft.core.state import Settings
 
 PATIENCE = 3
-"""An extended call gets this many times as long as the stall had lasted when the call began."""
+"""An extended call gets this many times as long as the streak had lasted when the call began."""
 
 
-class _Stall(Struct):
+class _TimeoutStreak(Struct):
     """A period in which large calls to a peer kept timing out.
 
     start: when the first of these calls was sent.
@@ -56,7 +56,7 @@ class Deadlines:
         self._timeout = settings.election_timeout
         self._chunks_in_flight = settings.chunks_in_flight
         self._lateness = LATENESS * self._timeout if settings.has_reliable_links else 0.0
-        self._stalls: dict[NodeId, _Stall] = {}
+        self._streaks: dict[NodeId, _TimeoutStreak] = {}
         self._is_reliable = settings.has_reliable_links
 
     def grace_period(self, request: Request) -> float:
@@ -81,43 +81,43 @@ class Deadlines:
     def extend(self, request: Request, sent_at: float, now: float) -> float | None:
         """Record that a call has reached its deadline. Return a later one, or None if it fails.
 
-        Each extension lasts at most an election timeout, so a call ends soon after its stall.
+        Each extension lasts at most an election timeout, so a call ends soon after its streak.
         """
         longest = self._size_of(request) / SLOWEST_LINK
         if longest <= self._timeout:
             return None
-        stall = self._stalls.get(request.route.receiver)
-        # A pause in the timeouts ends the stall. A retry follows within an election timeout.
-        if stall is None or sent_at > stall.end + self._timeout:
-            stall = self._stalls[request.route.receiver] = _Stall(sent_at, now)
-        age = sent_at - stall.start
+        streak = self._streaks.get(request.route.receiver)
+        # A pause in the timeouts ends the streak. A retry follows within an election timeout.
+        if streak is None or sent_at > streak.end + self._timeout:
+            streak = self._streaks[request.route.receiver] = _TimeoutStreak(sent_at, now)
+        age = sent_at - streak.start
         limit = sent_at + min(PATIENCE * age, longest)
-        if age < STALL * self._timeout or now >= limit:
-            stall.end = max(stall.end, now)
+        if age < SLOW_AFTER * self._timeout or now >= limit:
+            streak.end = max(streak.end, now)
             return None
-        # If the call gets its reply before this deadline, the next call still continues the stall.
-        stall.end = now + self._timeout
-        return min(stall.end, limit)
+        # If the call gets its reply before this deadline, the next call still continues the streak.
+        streak.end = now + self._timeout
+        return min(streak.end, limit)
 
     def claim_copy(self, request: Request, sent_at: float, now: float) -> bool:
         """Return whether to send a copy of a call that was just extended."""
-        stall = self._stalls[request.route.receiver]
-        if self._is_reliable or now < stall.next_copy_at:  # a reliable link would report a loss
+        streak = self._streaks[request.route.receiver]
+        if self._is_reliable or now < streak.next_copy_at:  # a reliable link would report a loss
             return False
         # Later copies are rarer, which leaves most of a slow link to the original.
-        is_early = now - sent_at < STALL * self._timeout
-        pause = 0.0 if is_early else (STALL - 2) * self._timeout
-        stall.next_copy_at = now + self.timeout_of_copy(request) + pause
+        is_early = now - sent_at < SLOW_AFTER * self._timeout
+        pause = 0.0 if is_early else (SLOW_AFTER - 2) * self._timeout
+        streak.next_copy_at = now + self.timeout_of_copy(request) + pause
         return True
 
-    def end_stall(self, peer: NodeId, now: float) -> None:
+    def end_streak(self, peer: NodeId, now: float) -> None:
         """Return to the usual deadlines, because the peer has replied to a copy."""
         # Calls that are still open were sent before this start, so they are extended no further.
-        self._stalls[peer] = _Stall(now, now)
+        self._streaks[peer] = _TimeoutStreak(now, now)
 
     def forget(self, peer: NodeId) -> None:
         """Drop the record of a peer that has left."""
-        self._stalls.pop(peer, None)
+        self._streaks.pop(peer, None)
 
     def _size_of(self, request: Request) -> int:
         """Return the bytes of data that the link must carry until the request has arrived."""

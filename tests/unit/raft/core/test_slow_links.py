@@ -63,13 +63,13 @@ def withhold_entries(core: Core, seconds: float) -> list[AppendEntries]:
     return withheld
 
 
-def test_leader_leaves_retransmission_to_the_driver_after_a_stall():
+def test_leader_leaves_retransmission_to_the_driver_on_a_slow_link():
     core, _ = leader_sending('x' * 100_000)
     assert len(withhold_entries(core, 11 * ELECTION_TIMEOUT)) > 3
     assert withhold_entries(core, 100 * ELECTION_TIMEOUT) == []
 
 
-def test_leader_retransmits_promptly_again_when_a_stall_is_long_past():
+def test_leader_retransmits_promptly_again_when_the_peer_has_long_caught_up():
     core, _ = leader_sending('x' * 100_000)
     late = withhold_entries(core, 13 * ELECTION_TIMEOUT)[-1]
     core.reply(late, acknowledge(late))
@@ -88,7 +88,7 @@ def test_leader_retransmits_promptly_again_after_a_prompt_reply_to_large_entries
     assert len(withhold_entries(core, 3 * ELECTION_TIMEOUT)) == 2
 
 
-def test_peer_with_a_full_log_is_not_stalled():
+def test_peer_with_a_full_log_does_not_count_as_behind():
     core, _ = leader_sending('x')
     for _ in range(10):
         core.time_out()
@@ -97,7 +97,7 @@ def test_peer_with_a_full_log_is_not_stalled():
             core.reply(request, replace(acknowledge(request), pressure=Pressure.FULL))
         core.propose('x')
     peer = core.leader.peers['b1']
-    assert (peer.match_index, peer.stalled_for) == (3, 0)
+    assert (peer.match_index, peer.behind_for) == (3, 0)
 
 
 def test_reads_are_confirmed_while_large_entries_travel():

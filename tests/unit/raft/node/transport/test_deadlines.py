@@ -1,4 +1,4 @@
-"""A large call is extended only in a stall, and no call to a peer stays open for ever."""
+"""A large call is extended only in a timeout streak, and no call stays open for ever."""
 
 import asyncio
 import logging
@@ -101,12 +101,12 @@ async def test_call_is_extended_only_if_the_slowest_link_needs_over_an_election_
     assert max(seconds for _, seconds in calls) < 1.01 * ELECTION_TIMEOUT
 
 
-async def test_pause_in_the_timeouts_ends_a_stall():
+async def test_pause_in_the_timeouts_ends_a_streak():
     calls = retry(Deadlines(SETTINGS), proposal(100_000), 100, pause=1.1 * ELECTION_TIMEOUT)
     assert max(seconds for _, seconds in calls) < 1.0
 
 
-async def test_stall_of_one_peer_extends_no_call_to_another():
+async def test_streak_of_one_peer_extends_no_call_to_another():
     deadlines = Deadlines(SETTINGS)
     now = sum(retry(deadlines, proposal(100_000), 7)[-1])
     assert time_out(deadlines, proposal(100_000, 'c'), now) < now + 1.0
@@ -126,7 +126,7 @@ async def test_reply_to_a_copy_completes_a_lost_call():
         assert count_open(calls) == 0
 
 
-async def test_reply_to_a_copy_ends_the_stall():
+async def test_reply_to_a_copy_ends_the_streak():
     calls = []
     async with NodeCluster('abc') as cluster:
         await cluster['b'].execute('add', 'opens the session')
