@@ -1,4 +1,7 @@
-"""One OpenTelemetry trace from the producer of a job to its worker."""
+"""One OpenTelemetry trace from the producer of a job to its worker.
+
+Promise: the span of each attempt is a child of the span that put the job.
+"""
 
 from dataclasses import dataclass, field
 
