@@ -22,7 +22,10 @@ jobs:
           python-version: ${{ matrix.python }}
           cache: pip
           cache-dependency-path: '**/requirements*.txt'
-      - run: ./run-tests.sh
+      # `--more` runs the property tests and the simulations with further checks, so they run only there.
+      - run: >-
+          ./run-tests.sh -m 'not (long or more or hypothesis or simulated)'
+          --numprocesses=auto --dist=worksteal
         env:
           PYTHON: python
       - run: ./run-tests.sh --more

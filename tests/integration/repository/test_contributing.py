@@ -58,12 +58,23 @@ def test_settings_of_bump2version_have_the_version_of_the_code() -> None:
 
 def test_ci_runs_the_test_script_on_all_supported_versions() -> None:
     job = load_yaml(ROOT / '.github' / 'workflows' / 'ci.yml')['jobs']['tests']
-    assert './run-tests.sh' in [step.get('run') for step in job['steps']]
+    assert './run-tests.sh --more' in [step.get('run') for step in job['steps']]
     versions = job['strategy']['matrix']['python']
     setup = (ROOT / 'setup.py').read_text(encoding='utf-8')
     assert f"python_requires='>={versions[0]}'" in setup
     minors = [int(version.removeprefix('3.')) for version in versions]
     assert f'range({minors[0]}, {minors[-1] + 1})' in setup
+
+
+@pytest.mark.parametrize('name', ['ci.yml', 'newest.yml'])
+def test_workflow_leaves_out_of_the_first_tier_what_more_runs(name: str) -> None:
+    """It selects the same tests as `.ci/run`."""
+    script = (ROOT / '.ci' / 'run').read_text(encoding='utf-8')
+    (selection,) = re.findall(r"\./run-tests\.sh -m '.*'", script)
+    steps = load_yaml(ROOT / '.github' / 'workflows' / name)['jobs']['tests']['steps']
+    first_tier, more = (step['run'] for step in steps if 'run-tests.sh' in step.get('run', ''))
+    assert first_tier.startswith(selection)
+    assert more == './run-tests.sh --more'
 
 
 def test_ci_tests_the_django_backend() -> None:
