@@ -30,6 +30,7 @@ random token.
 
 import hmac
 from collections.abc import Awaitable, Callable, Mapping
+from functools import cached_property
 from secrets import token_bytes, token_hex
 from time import monotonic
 
@@ -210,8 +211,12 @@ class _Challenges:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._key = token_bytes(32)
         self._used: dict[str, float] = {}  # the time of use, by nonce
+
+    @cached_property
+    def _key(self) -> bytes:
+        # Drawn at the first use. Forks that shared a key would each accept the same nonce once.
+        return token_bytes(32)
 
     def new(self) -> str:
         """Return a new nonce: its time of creation, a random number, and the signature of both."""

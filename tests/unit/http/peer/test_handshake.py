@@ -5,6 +5,7 @@ See docs/design.md §4, "Trust", and `handshake` for the protocol and its names.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from copy import deepcopy
 from email.message import Message
 from operator import methodcaller
 from types import SimpleNamespace
@@ -234,6 +235,14 @@ async def test_proof_is_accepted_once_in_time_and_by_the_same_process() -> None:
         exchange.before_proof = event
         with pytest.raises(HandshakeFailed, match='401'):
             await exchange.run()
+
+
+async def test_proof_is_not_accepted_again_by_another_copy_of_the_unused_server() -> None:
+    """Each worker of a preloading server gets such a copy."""
+    server = HandshakeServer(URL('http://b'), TOKEN)
+    first, second = Exchange(deepcopy(server)), Exchange(deepcopy(server))
+    await first.run()
+    assert second.answer(first.requests[-1]).status == 401
 
 
 @pytest.mark.parametrize('name', HEADERS)
