@@ -196,6 +196,15 @@ async def test_request_for_another_cluster_is_421() -> None:
         assert cluster.ledgers['a'].entries == [1]
 
 
+@pytest.mark.parametrize('query', ['only_node=', 'only_node', 'only_node=&cluster='])
+async def test_empty_only_node_is_400(query: str) -> None:
+    """A script with an unset variable must not detach whichever node a load balancer picks."""
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
+        answer = await ask(client, 'DELETE', f'/?self=true&{query}')
+        assert (answer.status, cluster['a'].status.role) == (400, 'leader')
+        assert 'only_node' in str(answer.error)
+
+
 @pytest.mark.more
 async def test_request_without_a_leader_is_503_with_retry_after() -> None:
     """The request was not done, so the client can safely repeat it."""
