@@ -133,6 +133,14 @@ async def test_certificate_that_other_nodes_would_reject_is_a_problem(
         assert [reason in problem.text for problem in node.problems()] == [True]
 
 
+async def test_advice_for_a_certificate_from_the_future_mentions_the_clock(tmp_path: Path) -> None:
+    """A valid certificate looks like that to a host whose clock is not set."""
+    tls = issue(tmp_path, trustme.CA(), not_before=datetime.now(UTC) + timedelta(days=1))
+    async with node_with(tls) as node:
+        await node.operations.solo()
+        assert ['clock' in problem.advice for problem in node.problems()] == [True]
+
+
 async def test_certificate_for_another_host_is_a_problem_while_it_is_used(tmp_path: Path) -> None:
     authority = trustme.CA()
     async with node_with(issue(tmp_path, authority)) as node:
