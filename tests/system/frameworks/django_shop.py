@@ -11,15 +11,17 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
+from pathlib import Path
 
 import django
 import pytest
 from django.db import connection, transaction
-from django.tasks import TaskContext, TaskResult, task
+from django.tasks import TaskContext, TaskResult, signals, task
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.utils import timezone
 
-from consensual.collections import RetryJob
+from consensual import check_held
+from consensual.collections import PostponeJob, RetryJob
 
 
 @task
@@ -54,6 +56,33 @@ def hang_once(context: TaskContext) -> str:
     return 'survived'
 
 
+@task(takes_context=True)
+def postpone_once(context: TaskContext) -> int:
+    if not Path('postponed').exists():
+        Path('postponed').touch()
+        raise PostponeJob(0)
+    return context.attempt
+
+
+@task(takes_context=True)
+def wait_once(context: TaskContext, wraps_errors: bool) -> str:
+    if context.attempt == 1:
+        print(f'waiting {wraps_errors}', flush=True)
+        try:
+            check_held(600)
+        except Exception as error:
+            print(f'interrupted {wraps_errors}', flush=True)
+            if wraps_errors:
+                raise ExceptionGroup('as from a task group', [error]) from None
+            raise
+    return 'survived'
+
+
+@signals.task_finished.connect
+def show_end(task_result: TaskResult, **_: object) -> None:
+    print(f'finished as {task_result.status}', flush=True)
+
+
 def finish(result: TaskResult) -> TaskResult:
     result.task.get_backend().open_queue().wait(int(result.id.partition(':')[0]), timeout=120)
     result.refresh()
@@ -67,6 +96,7 @@ def check_result() -> None:
     stored = add.get_result(result.id)
     assert (stored.args, stored.kwargs, stored.errors) == ([1], {'second': 2}, [])
     assert finish(succeed_later.enqueue()).return_value == 2
+    assert finish(postpone_once.enqueue()).return_value == 1
     for wrong in '', 'x', '0:', '1:guess', '999:', '9' * 5000:
         with pytest.raises(TaskResultDoesNotExist):
             add.get_result(wrong)
@@ -119,6 +149,11 @@ def check_fork() -> None:
 def check_killed_worker() -> None:
     result = finish(hang_once.enqueue())
     assert (result.return_value, result.attempts) == ('survived', 2)
+
+
+def check_outage() -> None:
+    for result in [wait_once.enqueue(wraps_errors) for wraps_errors in (False, True)]:
+        assert finish(result).return_value == 'survived'
 
 
 def check_priority() -> None:

@@ -27,10 +27,12 @@ pytestmark = [
 TIMEOUT = 180
 """Seconds that a test may take on a busy machine."""
 
+QUEUE = '--state-machine', 'consensual.collections:Queue'
+
 
 @asynccontextmanager
-async def open_project(folder: Path) -> AsyncIterator[tuple[Program, Program]]:
-    """Start a node. Yield a worker, and a program that runs a scenario of `django_shop`."""
+async def open_project(folder: Path) -> AsyncIterator[tuple[Process, Program, Program]]:
+    """Yield a started node, a worker, and a program that runs a scenario of `django_shop`."""
     node = Process(free_url(), folder / 'data')
     options = {'NODES': [str(node.url)], 'TIMEOUT': 60}
     tasks = {'default': {'BACKEND': 'django_backend.Backend', 'OPTIONS': options}}
@@ -46,13 +48,13 @@ async def open_project(folder: Path) -> AsyncIterator[tuple[Program, Program]]:
     worker = Program([sys.executable, '-m', 'django_backend'], folder=folder, environment=variables)
     shop = Program([sys.executable, '-c', code], folder=folder, environment=variables)
     async with killed_at_the_end(node, worker, shop, timeout=TIMEOUT):
-        await node.start('--solo', '--state-machine', 'consensual.collections:Queue')
-        yield worker, shop
+        await node.start('--solo', *QUEUE)
+        yield node, worker, shop
 
 
 @pytest.mark.parametrize('scenario', ['result', 'failure', 'run_after', 'rollback', 'fork'])
 async def test_scenario_passes_and_sigterm_stops_the_worker(scenario: str, tmp_path: Path) -> None:
-    async with open_project(tmp_path) as (worker, shop):
+    async with open_project(tmp_path) as (_, worker, shop):
         await worker.start()
         await shop.start(scenario)
         assert await shop.ended() == 0
@@ -67,7 +69,7 @@ async def test_ctrl_c_stops_the_worker_without_a_traceback(tmp_path: Path) -> No
         'signal.signal(signal.SIGINT, signal.default_int_handler); '
         'django_backend.main()'
     )
-    async with open_project(tmp_path) as (worker, shop):
+    async with open_project(tmp_path) as (_, worker, shop):
         worker.command = [sys.executable, '-c', code]
         await worker.start()
         await shop.start('result')
@@ -78,7 +80,7 @@ async def test_ctrl_c_stops_the_worker_without_a_traceback(tmp_path: Path) -> No
 
 
 async def test_task_with_the_higher_priority_runs_first(tmp_path: Path) -> None:
-    async with open_project(tmp_path) as (worker, shop):
+    async with open_project(tmp_path) as (_, worker, shop):
         await shop.start('priority')
         assert await shop.has_printed('enqueued')
         await worker.start()
@@ -86,10 +88,31 @@ async def test_task_with_the_higher_priority_runs_first(tmp_path: Path) -> None:
 
 
 async def test_task_of_a_killed_worker_runs_again(tmp_path: Path) -> None:
-    async with open_project(tmp_path) as (worker, shop):
+    async with open_project(tmp_path) as (_, worker, shop):
         await worker.start()
         await shop.start('killed_worker')
         assert await worker.has_printed('hanging as RUNNING')
         await worker.kill()
         await worker.start()
         assert await shop.ended() == 0
+
+
+async def test_task_that_an_outage_interrupts_runs_again(tmp_path: Path) -> None:
+    """`check_held` raises in both tasks, and one of them wraps that error in another."""
+    code = (  # the example's worker, with shorter delays
+        'import django, django_backend; from consensual.collections import Retry; '
+        'django.setup(); backend = django_backend.task_backends["default"]; '
+        'backend.open_queue().work(backend.run, 2, ttl=4, retry=Retry(delay=0.1))'
+    )
+    async with open_project(tmp_path) as (node, worker, shop):
+        worker.command = [sys.executable, '-c', code]
+        await worker.start()
+        await shop.start('outage')
+        assert await worker.has_printed('waiting False')
+        assert await worker.has_printed('waiting True')
+        await node.kill()
+        assert await worker.has_printed('interrupted False')
+        assert await worker.has_printed('interrupted True')
+        await node.start(*QUEUE)
+        assert await shop.ended() == 0
+        assert 'finished as FAILED' not in ''.join(worker.log)
