@@ -1,4 +1,9 @@
-"""Two parts with objects that consensual cannot store natively: a numpy array and a database."""
+"""Two parts with objects that consensual cannot store natively: a numpy array and a database.
+
+All nodes have the same database, as long as each statement depends only on its content. So do not
+use `random()` or the time in SQL, or leave state on the connection, which a snapshot lacks: an open
+transaction, a temporary table, or a pragma like `foreign_keys`. Set those pragmas in `restore`.
+"""
 
 import sqlite3
 from dataclasses import dataclass

@@ -55,6 +55,21 @@ async def test_snapshot_of_sql_statements_still_opens(tmp_path: Path) -> None:
     assert await run_node(tmp_path, 'select x from t') == [(1,), (2,)]
 
 
+def test_pragma_survives_a_restart_only_if_restore_sets_it() -> None:
+    class WithForeignKeys(Database):
+        def restore(self, value: str | list[str]) -> None:
+            super().restore(value)
+            self.db.execute('pragma foreign_keys = on')
+
+    def read_after_a_restart(database: Any) -> Any:
+        direct(database.execute)('pragma foreign_keys = on', [])
+        database.restore(database.snapshot())
+        return direct(database.execute)('pragma foreign_keys', [])
+
+    assert read_after_a_restart(Database()) == [(0,)]
+    assert read_after_a_restart(WithForeignKeys()) == [(1,)]
+
+
 def test_restarted_node_has_the_same_snapshots_as_the_others() -> None:
     """Otherwise `verify` would report a difference."""
     random = Random(1)
