@@ -1,4 +1,7 @@
-"""A key-value store over HTTP with FastAPI. Each process is also a node: see examples/README.md."""
+"""A key-value store over HTTP with FastAPI. Each process is also a node: see examples/README.md.
+
+If a PUT gets 200, a majority of the nodes has stored the value, and any process returns it.
+"""
 
 import os
 from collections.abc import AsyncIterator

@@ -1,14 +1,19 @@
-"""A FastAPI application. Each worker is a replica, and reads from its own memory."""
+"""A FastAPI application. Each worker is a replica, and reads from its own memory.
+
+A read may lack the latest orders. In an outage, it returns the last known count without an error,
+while an order gets 503 if nothing was done, or 504 if it may have been added.
+"""
 
 import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from fastapi import FastAPI
+from fastapi import FastAPI, Request
+from fastapi.responses import JSONResponse
 from orders import Orders
 
-from consensual import Cluster
+from consensual import Cluster, ClusterError, OutcomeUnknown
 
 
 @asynccontextmanager
@@ -32,3 +37,9 @@ async def add() -> int:
 @app.get('/count')
 async def count() -> int:
     return app.state.orders.total  # sends no message
+
+
+@app.exception_handler(ClusterError)
+@app.exception_handler(OutcomeUnknown)
+async def refuse(_: Request, error: Exception) -> JSONResponse:
+    return JSONResponse({'error': str(error)}, 504 if isinstance(error, OutcomeUnknown) else 503)
