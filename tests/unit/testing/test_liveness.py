@@ -231,3 +231,24 @@ def test_state_of_a_crashed_node_is_unknown(simulation: Ledgers) -> None:
     simulation['n1'].crash()
     with pytest.raises(RuntimeError, match='is not watched'):
         state_of(simulation['n1'])
+
+
+# long election timeouts
+
+
+@pytest.mark.more
+@pytest.mark.parametrize('options', [{'heartbeat': 30}, {'heartbeat': 20, 'election_timeout': 200}])
+def test_limits_grow_with_the_election_timeout(options: dict[str, Any]) -> None:
+    with Simulation(Ledger, timeout=1000, **options) as simulation:
+        leader, follower, _ = simulation.start_cluster(3)
+        leader.crash()
+        read = follower.ensure_linearizable(timeout=1000)
+        settle(simulation)
+        read.result()
+
+
+@pytest.mark.more
+def test_peers_get_time_for_their_election_with_a_long_heartbeat() -> None:
+    with Simulation(Ledger, heartbeat=600) as simulation:
+        simulation.start_peers(3)
+        settle(simulation)
