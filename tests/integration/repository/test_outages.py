@@ -290,7 +290,7 @@ def read_table() -> dict[str, str]:
 
 def run_trials(machine, trials, caller, fault):
     """Return a description of each call that did not end as its trial demands."""
-    with Simulation(machine, heartbeat=0.3, is_traced=False) as simulation:
+    with Simulation(machine, heartbeat=0.3, is_watched=False, is_traced=False) as simulation:
         nodes = simulation.start_cluster(3)
         simulation.run(2)
         leader = simulation.leader
