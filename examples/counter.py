@@ -1,4 +1,7 @@
-"""A replicated counter on three nodes in one process. It still works after one of them stops."""
+"""A replicated counter on three nodes in one process. It still works after one of them stops.
+
+Each `add` that returns has counted once. One that raises `OutcomeUnknown` may have counted, too.
+"""
 
 import asyncio
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Each process sees a flag change immediately, without polling: see examples/README.md."""
+"""Each process gets the newest value of a flag, without polling: see examples/README.md."""
 
 import asyncio
 import math

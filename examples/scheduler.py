@@ -2,6 +2,8 @@
 
 Each holder of the lock gets a greater token than the one before. The books refuse a lower token
 than the last one, because a paused process may not know that it lost the lock.
+
+A run that hangs keeps the lock, so give a real job a timeout. An interrupted run is repeated.
 """
 
 import asyncio

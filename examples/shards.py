@@ -1,12 +1,13 @@
 """Twelve shards are spread equally over the live processes: see examples/README.md.
 
-While a shard moves, two processes may work on it for a moment. If that does harm, also take a lock.
+A process that is cut off gives up its shards. While a shard moves, or after a pause, two processes
+may work on it for a moment. If that does harm, also take a lock.
 """
 
 import asyncio
 import os
 
-from consensual import Cluster, ClusterError, LeaseLost
+from consensual import Cluster, ClusterError, LeaseLost, OutcomeUnknown
 from consensual.collections import Group
 
 SHARDS = [f'shard-{number}' for number in range(12)]
@@ -22,7 +23,8 @@ async def main(url: str, peers: list[str]) -> None:
                         names = sorted(members)
                         shards = SHARDS[names.index(url) :: len(names)] if url in names else []
                         print(f'my shards: {" ".join(shards)}', flush=True)
-            except (LeaseLost, ClusterError):  # an outage: give up all shards, and join again
+            except (LeaseLost, ClusterError, OutcomeUnknown):
+                # An outage: give up all shards, and join again.
                 print('my shards:', flush=True)
                 await asyncio.sleep(1)
 

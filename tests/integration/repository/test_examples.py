@@ -13,8 +13,17 @@ from typing import Self
 import pytest
 from yarl import URL
 
+from consensual import BlockingCluster
+from consensual.collections import Counter
 from consensual.testing.free_ports import free_url
-from tests.support.pages import COMMAND_TIMEOUT, ROOT, environment, follow, processes_ended
+from tests.support.pages import (
+    COMMAND_TIMEOUT,
+    ROOT,
+    environment,
+    follow,
+    processes_ended,
+    run_shell,
+)
 
 EXAMPLES = ROOT / 'examples'
 PROGRAMS = sorted([*EXAMPLES.rglob('*.py'), *EXAMPLES.rglob('*.ipynb')])
@@ -54,6 +63,18 @@ def test_how_to_guides_show_the_examples_as_they_are() -> None:
     copies = [program for program in PROGRAMS if program.name in shown]
     assert copies
     assert [each.name for each in copies if shown[each.name] != each.read_text('utf-8')] == []
+
+
+@pytest.mark.more
+@pytest.mark.parametrize(('latest_token', 'status', 'lines'), [(0, 0, 2), (10**9, 1, 1)])
+def test_lock_file_exits_with_0_only_if_it_has_added_its_line(
+    latest_token: int, status: int, lines: int, folder: Path
+) -> None:
+    ledger, url = folder / 'ledger.txt', free_url()
+    ledger.write_text(f'{latest_token} is the token of line 1\n', encoding='utf-8')
+    with BlockingCluster(url, peers=[url], state=Counter(), data=None):
+        done = run_shell(f'python lock_file.py ledger.txt {url}', folder)
+    assert (done.returncode, ledger.read_text('utf-8').count('\n')) == (status, lines), done.stdout
 
 
 class ChatUser:
