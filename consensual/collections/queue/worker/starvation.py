@@ -14,20 +14,22 @@ STARVATION_TIME = 60.0
 
 
 class StarvationDetector:
-    """Follows a *streak*: a series of postponements, each directly followed by another job."""
+    """Follows a *streak*: a series of postponements, with no other outcome or pause between."""
 
     def __init__(self) -> None:
-        self._newest_job = -inf  # the greatest id in the streak
+        self.has_streak = False
+        self._newest_job = 0  # the greatest id in the streak
         self._deadline = inf  # when the streak counts as starvation; `inf` after the warning
 
     def end_streak(self) -> None:
         """Note that the worker has done something else, or has had time to spare."""
-        self._newest_job = -inf
+        self.has_streak = False
 
     def add_postponement(self, job: int, now: float) -> bool:
         """Extend the streak. Return True, once, if it has reached no newer job for too long."""
-        if job > self._newest_job:
+        if not self.has_streak or job > self._newest_job:
             # The worker still advances, as through a backlog in which each job is postponed once.
+            self.has_streak = True
             self._newest_job = job
             self._deadline = now + STARVATION_TIME
             return False
