@@ -19,7 +19,7 @@ class Mishap:
     """One kind of mishap.
 
     strike: gets the trial and the name of a process, and returns when the mishap is over.
-    moments: at how many moments it strikes in CI; None for both sides of every `await`.
+    moments: at how many moments it strikes in CI; None for one after every `await`.
     heartbeat: the shortest heartbeat. A long one saves CPU time if the mishap needs no election.
     """
 
@@ -47,6 +47,7 @@ def _cut_off(trial: Trial, name: str) -> None:
 
 
 def _pause(trial: Trial, name: str) -> None:
+    trial.paused = name
     _suffer(trial, faults.Pause(name, 15))
 
 

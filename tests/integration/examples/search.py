@@ -6,8 +6,8 @@ same seed repeats these steps, so each further run can stop at one of them, and 
 
 import asyncio
 import sys
-from collections.abc import Iterator
-from functools import cache
+from collections.abc import Callable, Iterator
+from functools import cache, partial
 from types import FrameType
 from typing import NamedTuple
 
@@ -56,9 +56,8 @@ def search(
     """
     heartbeat = max(kind.heartbeat, MISHAPS[mishap].heartbeat)
     moments = find_moments(kind, edition, seed, heartbeat)
-    most = MISHAPS[mishap].moments
-    if most is not None and most < len(moments) and not is_thorough:
-        moments = [moments[len(moments) * number // most] for number in range(most)]
+    if not is_thorough:
+        moments = _select(moments, MISHAPS[mishap].moments)
     for moment in moments:
         with kind(edition, seed, heartbeat, mishap) as trial:
             _run_to(trial, moment)
@@ -69,21 +68,27 @@ def search(
 
 @cache
 def find_moments(kind: type[Trial], edition: Edition, seed: int, heartbeat: float) -> list[Moment]:
-    """Return the first moment at each place in the code. Fail if the promise needs no mishap."""
+    """Return the moments at which each stretch of code between two awaits first runs.
+
+    Fails if the promise is broken even without a mishap.
+    """
     firsts: dict[str, tuple[int, str]] = {}
 
-    def record(frame: FrameType, *_: object) -> None:
-        code = frame.f_code
-        if code.co_filename in kind.sources or code in own_code:
-            place = f'line {frame.f_lineno} of {code.co_name}'
-            if place not in firsts and timeline.is_inside:
-                firsts[place] = timeline.steps, asyncio.get_running_loop().name
+    def enter(frame: FrameType, *_: object) -> Callable[..., None] | None:
+        """Python reports each resumption of a coroutine as a call, and each pause as a return."""
+        is_ours = frame.f_code.co_filename in kind.sources or frame.f_code in own_code
+        return partial(leave, frame.f_lineno) if is_ours and timeline.is_inside else None
+
+    def leave(first_line: int, frame: FrameType, event: str, _: object) -> None:
+        if event == 'return':
+            place = f'lines {first_line} to {frame.f_lineno} of {frame.f_code.co_name}'
+            firsts.setdefault(place, (timeline.steps, asyncio.get_running_loop().name))
 
     own_code = kind.main.__code__, kind.use.__code__, kind.callback.__code__
     with kind(edition, seed, heartbeat) as trial:
         timeline = trial.simulation.timeline
         tracer = sys.gettrace()
-        sys.settrace(record)  # Python reports a resumed coroutine as a call
+        sys.settrace(enter)
         try:
             trial.simulation.run(kind.seconds)
         finally:
@@ -91,13 +96,22 @@ def find_moments(kind: type[Trial], edition: Edition, seed: int, heartbeat: floa
         breach = _judge(trial)
         assert breach is None, f'without any mishap, {breach}'
         assert kind.has_callback == (trial.callbacks > 0), 'has_callback is not true to the trial'
-    places = {when: place for place, when in firsts.items()}  # the innermost one of each step
+    places = {when: place for place, when in reversed(firsts.items())}  # one for each step
     assert places, 'the example has not run'
     return [
         Moment(step, process, place, side)
-        for (step, process), place in places.items()
+        for (step, process), place in sorted(places.items())
         for side in ('before', 'after')
     ]
+
+
+def _select(moments: list[Moment], count: int | None) -> list[Moment]:
+    """Return moments at even intervals and on alternate sides, or without a count all 'after'."""
+    if count is None:
+        return [moment for moment in moments if moment.side == 'after']
+    pairs = [*zip(moments[::2], moments[1::2], strict=True)]
+    chosen = (pairs[len(pairs) * number // count][number % 2] for number in range(count))
+    return [*dict.fromkeys(chosen)]
 
 
 def _run_to(trial: Trial, moment: Moment) -> None:

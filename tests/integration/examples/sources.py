@@ -17,6 +17,9 @@ from unittest.mock import patch
 
 from tests.support.pages import ROOT, blocks
 
+ENVIRONMENT = {'NODE': 'memory://a', 'PEERS': 'memory://a', 'TOKEN': 'melon'}
+"""What the examples read when they are loaded. The node with this URL is never started."""
+
 
 @dataclass(frozen=True)
 class Edition:
@@ -47,7 +50,7 @@ def load(source: str, code: str) -> ModuleType:
     file_name = re.match(r'# (\w+)\.py\n', code)
     module = ModuleType(file_name[1] if file_name else Path(path_of(source)).stem)
     sys.modules[module.__name__] = module
-    with patch('asyncio.run', lambda main: main.close()), patch.dict(os.environ, NODE='', PEERS=''):
+    with patch('asyncio.run', lambda main: main.close()), patch.dict(os.environ, ENVIRONMENT):
         exec(compile(code, source, 'exec'), vars(module))  # noqa: S102 - our own examples
     return module
 

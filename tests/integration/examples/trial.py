@@ -42,6 +42,7 @@ class Trial:
     modules: the modules of all sources, by name.
     mishap: the name of this run's mishap; '' if there is none.
     over_at: the virtual time at which the mishap has ended.
+    paused: the name of the process that the mishap has paused; '' if there is none.
     """
 
     sources: tuple[str, ...]
@@ -106,6 +107,7 @@ class Trial:
     def __init__(self, edition: Edition, seed: int, heartbeat: float, mishap: str = '') -> None:
         self.mishap = mishap
         self.over_at = 0.0
+        self.paused = ''
         self.lines: list[Line] = []
         self.breaches: list[str] = []
         self.callbacks = 0
