@@ -1,0 +1,115 @@
+"""Trials of the web services. Their requests go through FastAPI, but through no socket."""
+
+import asyncio
+from functools import cached_property
+from typing import Any
+
+import httpx2
+
+from consensual.collections import current_delivery
+from tests.integration.examples.trial import CLIENTS, Bug, Trial
+
+TUTORIAL = 'docs/tutorial/service.md'
+
+
+async def request(app: Any, method: str, path: str, body: object = None) -> Any:
+    """Repeat a request while it gets 503 or 504; return its result. Any other error is raised."""
+    transport = httpx2.ASGITransport(app)
+    async with httpx2.AsyncClient(transport=transport, base_url='http://127.0.0.1') as http:
+        while True:
+            response = await http.request(method, path, json=body)
+            if response.status_code not in (503, 504):
+                return response.raise_for_status().json()
+            await asyncio.sleep(1)
+
+
+class Shop(Trial):
+    """Each accepted order is queued once, and is shipped under one key."""
+
+    sources = tuple(f'{TUTORIAL}: # {name}.py\n' for name in ('shop', 'api', 'worker'))
+    hosts = CLIENTS
+    has_callback = True
+    seconds = 1
+    bugs = (
+        Bug('if order.id not in self.states:', 'if True:', 'repeated call'),
+        Bug('@app.exception_handler(OutcomeUnknown)', '', 'outage of 6 s'),
+        Bug('attempts=300, max_delay=300', '', 'callback raises for 15 min'),
+    )
+
+    @property
+    def recovery(self) -> float:
+        """After many errors, a retry waits for `max_delay` and its jitter."""
+        return 460 if self.mishap == 'callback raises for 15 min' else 80
+
+    def state(self) -> object:
+        return self.modules['shop'].Shop()
+
+    @cached_property
+    def parcels(self) -> set[tuple[str, str, int]]:
+        """What the carrier has accepted: the item, the key, and the id of the job."""
+        return set()
+
+    async def main(self, client: Any, _: str) -> None:
+        await self.modules['worker'].work(client.object(self.modules['shop'].Shop), self.ship)
+
+    async def ship(self, order: Any, key: str) -> None:
+        await self.callback()
+        self.parcels.add((order.item, key, current_delivery().id))
+
+    async def use(self, client: Any) -> None:
+        app = self.modules['api'].make_app(client, client.object(self.modules['shop'].Shop))
+        await request(app, 'POST', '/orders', {'id': 'a1', 'item': 'tea'})
+        await request(app, 'POST', '/orders', {'id': 'a2', 'item': 'rum'})
+
+    def check(self) -> None:
+        states = self.machine.states
+        assert states == {'a1': 'shipped', 'a2': 'shipped'}, f'{states=}'
+        assert self.parcels == {('tea', 'a1', 1), ('rum', 'a2', 2)}, f'{self.parcels=}'
+
+
+class OrderNumbers(Trial):
+    """No two orders get the same number, and a request that can be repeated gets 503 or 504."""
+
+    sources = 'examples/frameworks/orders.py', 'examples/frameworks/fastapi_orders.py'
+    seconds = 0.5
+    aftermath = 0
+    bugs = (Bug('@app.exception_handler(OutcomeUnknown)', '', 'outage of 6 s'),)
+
+    def state(self) -> object:
+        return self.modules['orders'].Orders()
+
+    async def use(self, client: Any) -> None:
+        self.code.app.state.orders = client.object(self.modules['orders'].Orders)
+        for _ in range(2):
+            self.print(await request(self.code.app, 'POST', '/add'))
+
+    def check(self) -> None:
+        numbers = [int(line.text) for line in self.lines]
+        assert numbers == sorted({*numbers}), f'{numbers=}'
+        assert numbers[-1] <= self.machine.total, f'{numbers=}'
+
+
+class WebStore(Trial):
+    """A value that got 200 is stored, and later reads return it."""
+
+    sources = ('examples/fastapi_store.py',)
+    hosts = ('n1',)  # the module has one `cluster`
+    seconds = 0.5
+    aftermath = 0
+    bugs = (Bug('@app.exception_handler(OutcomeUnknown)', '', 'outage of 6 s'),)
+
+    def state(self) -> object:
+        return self.code.Store()
+
+    async def main(self, cluster: Any, _: str) -> None:
+        self.code.cluster = cluster
+        while True:
+            value = str(self.simulation.now)
+            await request(self.code.app, 'PUT', '/time', value)
+            if (found := await request(self.code.app, 'GET', '/time')) != value:
+                self.breach(f'{value} was stored, but {found} was read')
+            self.print(value)
+            await asyncio.sleep(1)
+
+    def check(self) -> None:
+        assert any(line.time > self.over_at for line in self.lines), 'no request succeeds any more'
