@@ -2,7 +2,7 @@
 
 All nodes have the same database, as long as each statement depends only on its content. So do not
 use `random()` or the time in SQL, or leave state on the connection, which a snapshot lacks: an open
-transaction, a temporary table, or a pragma like `foreign_keys`. Set those pragmas in `restore`.
+transaction, a temporary table, or a setting like `pragma foreign_keys`. Set that in `restore`.
 """
 
 import sqlite3
