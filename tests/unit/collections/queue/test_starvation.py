@@ -44,6 +44,7 @@ async def handle(item):
         raise PostponeJob(item)
 
 
+@pytest.mark.more
 @in_virtual_time
 @pytest.mark.parametrize(
     ('delays', 'priority', 'warnings', 'has_run'),
@@ -66,6 +67,7 @@ async def test_worker_warns_once_if_postponed_jobs_fill_it(
     assert ['only postponed' in text for text in caplog.messages] == [True] * warnings
 
 
+@pytest.mark.more
 @in_virtual_time
 async def test_worker_that_also_finishes_jobs_does_not_warn(caplog):
     async with one_node(queue := Queue[int | None]()):
