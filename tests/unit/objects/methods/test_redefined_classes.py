@@ -1,10 +1,11 @@
 """A notebook reloads a module, or runs the cell with a class again."""
 
 from dataclasses import dataclass, field
+from functools import wraps
 
 import pytest
 
-from consensual import InvalidParameters, ProcessorFailed, command, direct, with_timeout
+from consensual import InvalidParameters, ProcessorFailed, command, direct, query, with_timeout
 from consensual.collections import Queue
 from tests.support.marks import in_virtual_time
 from tests.support.objects.workers import one_node
@@ -40,6 +41,60 @@ async def test_new_cluster_runs_the_reloaded_code_and_a_running_one_keeps_its_ow
             assert await call_in_each_way(cluster) == {step}
             autoreload(cls, step + 1)
             assert await call_in_each_way(cluster) == {step}
+
+
+def define_account(decorator, *, is_reordered=False):
+    @dataclass
+    class Account:
+        if is_reordered:
+
+            @decorator
+            def move(self, target: str, source: str) -> str:
+                return source + target
+
+        else:
+
+            @decorator
+            def move(self, source: str, target: str) -> str:
+                return source + target
+
+    return Account
+
+
+def command_of_another_module(function):
+    function.__module__ = 'patches'
+    return command(function)
+
+
+@pytest.mark.parametrize(
+    'replacement',
+    [
+        define_account(query).move,
+        define_account(command, is_reordered=True).move,
+        define_account(command_of_another_module).move,
+    ],
+    ids=['a query', 'other parameters', 'a patch'],
+)
+async def test_running_cluster_does_not_take_another_method_for_its_own(replacement):
+    cls = define_account(command)
+    async with one_node(account := cls()):
+        cls.move = replacement
+        with pytest.raises(RuntimeError, match='create a new cluster'):
+            await account.move('a', 'b')
+
+
+async def test_override_with_the_attributes_of_its_base_does_not_run_the_base():
+    base = define_account(command)
+
+    class Checked(base):
+        @wraps(base.move)
+        @command
+        def move(self, source: str, target: str) -> str:
+            raise ValueError(source, target)
+
+    async with one_node(account := Checked()):
+        with pytest.raises(RuntimeError, match='is overridden'):
+            await account.move('a', 'b')
 
 
 def define_mail():
