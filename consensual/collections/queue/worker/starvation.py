@@ -17,20 +17,18 @@ class StarvationDetector:
     """Follows a *streak*: a series of postponements, with no other outcome or pause between."""
 
     def __init__(self) -> None:
-        self.has_streak = False
-        self._newest_job = 0  # the greatest id in the streak
+        self.streak: set[int] = set()  # the ids of its jobs; empty if there is no streak
         self._deadline = inf  # when the streak counts as starvation; `inf` after the warning
 
     def end_streak(self) -> None:
         """Note that the worker has done something else, or has had time to spare."""
-        self.has_streak = False
+        self.streak.clear()
 
     def add_postponement(self, job: int, now: float) -> bool:
-        """Extend the streak. Return True, once, if it has reached no newer job for too long."""
-        if not self.has_streak or job > self._newest_job:
+        """Extend the streak. Return True, once, if it has reached no further job for too long."""
+        if job not in self.streak:
             # The worker still advances, as through a backlog in which each job is postponed once.
-            self.has_streak = True
-            self._newest_job = job
+            self.streak.add(job)
             self._deadline = now + STARVATION_TIME
             return False
         if now < self._deadline:

@@ -22,12 +22,13 @@ def find_warnings(jobs):
     return times
 
 
-def test_streak_is_reported_once_a_minute_after_its_newest_job():
+def test_streak_is_reported_once_a_minute_after_it_has_reached_its_last_job():
     assert find_warnings([1, 2, 3] * 100) == [62]
 
 
-def test_streak_that_reaches_newer_jobs_is_not_reported():
-    assert find_warnings(range(300)) == []
+@pytest.mark.parametrize('jobs', [range(300), [300, *range(300)]], ids=['in order', 'urgent first'])
+def test_streak_that_reaches_further_jobs_is_not_reported(jobs):
+    assert find_warnings(jobs) == []
 
 
 def test_time_of_an_earlier_streak_does_not_count():
