@@ -131,6 +131,6 @@ def _judge(trial: Trial) -> str | None:
     while (breach := trial.find_breach()) is None:
         debt = trial.find_debt()
         if debt is None or simulation.now >= deadline:
-            return debt
+            return trial.find_breach() or debt  # `check` may have recorded a breach
         simulation.run(CHECK_INTERVAL)
     return breach
