@@ -1,23 +1,97 @@
 """`mentions_set`: tells whether a state machine may use a set, and so needs further hash seeds.
 
-This reads the source, because the bytecode of a set differs between versions of Python.
+The search reads the source, because the bytecode of a set differs between versions of Python. It
+looks only at the real type of each value: even `isinstance` would evaluate a lazy proxy.
 """
 
 import ast
+import gc
 import linecache
-from collections.abc import Iterable
+from collections import deque
+from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from functools import cache
+from contextlib import suppress
+from functools import cache, cached_property, partial
+from inspect import get_annotations
+from types import CellType, FunctionType, MethodType, ModuleType
+from typing import Any, get_args, get_origin
 
-from consensual.testing.determinism.hidden_state import HiddenState
+from consensual.testing.determinism.hidden_state import is_of_user, names_in
+
+MAX_ITEMS = 1000
+"""Only so many items of each container are searched, because a table can have millions."""
+
+CONTAINERS = dict, list, tuple, deque, CellType
+WRAPPERS = (
+    MethodType,
+    classmethod,
+    staticmethod,
+    property,
+    cached_property,
+    partial,
+    type(cache(id)),
+)
 
 
 def mentions_set(objects: Iterable[object]) -> bool:
     """Return whether the data, the annotations or the code of the user's objects have a set."""
-    scan = HiddenState(objects)
-    if any(issubclass(type_, AbstractSet) for type_ in scan.types):
-        return True
-    return any(code.co_firstlineno in _functions_with_sets(code.co_filename) for code in scan.code)
+    waiting: deque[Any] = deque(objects)
+    seen: dict[int, object] = {}  # keeps the values alive, so that no id is used again
+    while waiting:
+        value = waiting.popleft()
+        if id(value) in seen:
+            continue
+        seen[id(value)] = value
+        with suppress(Exception):  # such as an annotation that only type checkers can resolve
+            if _has_set(value):
+                return True
+            waiting.extend(_references_of(value))
+    return False
+
+
+def _has_set(value: Any) -> bool:
+    """Return whether a value is a set, a class of sets, or a function that mentions one."""
+    if type(value) is FunctionType:
+        code = value.__code__
+        return is_of_user(value) and code.co_firstlineno in _functions_with_sets(code.co_filename)
+    return issubclass(value if issubclass(type(value), type) else type(value), AbstractSet)
+
+
+def _references_of(value: Any) -> Iterator[object]:
+    """Yield what the user's code can reach through a value."""
+    kind = type(value)
+    if issubclass(kind, CONTAINERS + WRAPPERS):
+        yield from gc.get_referents(value)[:MAX_ITEMS]
+    if kind is FunctionType:
+        yield vars(value).get('__wrapped__')  # such as the function of a command
+        if is_of_user(value):
+            yield from _references_of_function(value)
+    elif issubclass(kind, type):
+        if is_of_user(value):
+            yield value.__bases__
+            # Pydantic, `ABC` and `TypedDict` keep sets of their own in special attributes.
+            for name, attribute in vars(value).items():
+                if not name.startswith('__') or callable(attribute):
+                    yield attribute
+            yield get_annotations(value, eval_str=True)
+    elif kind.__module__ in ('typing', 'types', 'collections.abc'):  # an annotation
+        yield get_origin(value), get_args(value), getattr(value, '__value__', None)
+    elif is_of_user(kind):
+        yield kind
+        yield object.__getattribute__(value, '__dict__')
+
+
+def _references_of_function(function: FunctionType) -> Iterator[object]:
+    names = names_in(function.__code__)
+    namespaces = [function.__globals__]
+    for namespace in namespaces:
+        for value in [namespace[name] for name in names & namespace.keys()]:
+            yield value
+            is_module = type(value) is ModuleType and is_of_user(value)
+            if is_module and all(vars(value) is not each for each in namespaces):
+                namespaces.append(vars(value))
+    yield function.__defaults__, function.__kwdefaults__, function.__closure__
+    yield get_annotations(function, eval_str=True)
 
 
 @cache
