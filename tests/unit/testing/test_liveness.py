@@ -252,3 +252,11 @@ def test_peers_get_time_for_their_election_with_a_long_heartbeat() -> None:
     with Simulation(Ledger, heartbeat=600) as simulation:
         simulation.start_peers(3)
         settle(simulation)
+
+
+@pytest.mark.more
+def test_peers_that_cannot_form_a_cluster_get_no_longer_limit() -> None:
+    with Simulation(Ledger, heartbeat=30) as simulation:
+        simulation.add('n1', peers=['n1', 'n2'])
+        settle(simulation)
+        assert simulation.now < 100
