@@ -22,15 +22,8 @@ MAX_ITEMS = 1000
 """Only so many items of each container are searched, because a table can have millions."""
 
 CONTAINERS = dict, list, tuple, deque, CellType
-WRAPPERS = (
-    MethodType,
-    classmethod,
-    staticmethod,
-    property,
-    cached_property,
-    partial,
-    type(cache(id)),
-)
+CACHE = type(cache(id))
+WRAPPERS = MethodType, classmethod, staticmethod, property, cached_property, partial, CACHE
 
 
 def mentions_set(objects: Iterable[object]) -> bool:
@@ -97,6 +90,8 @@ def _references_of_function(function: FunctionType) -> Iterator[object]:
 @cache
 def _functions_with_sets(path: str) -> set[int]:
     """Return the first lines of a file's functions that mention a set, including decorators."""
+    if path.startswith('<'):  # generated, as by attrs
+        return set()
     try:
         tree = ast.parse(''.join(linecache.getlines(path)))
     except SyntaxError:  # the functions were generated from something else, such as a template
