@@ -65,3 +65,31 @@ async def test_ctrl_c_says_how_to_leave_and_does_not_end_a_room_of_two():
         bob.stdin.close()
         assert await bob.wait() == 0
         assert await say(ann, 'alone') == 'ann: alone'
+
+
+async def enter_three(stack, urls):
+    users = []
+    for name, url in zip(('ann', 'bob', 'cyd'), urls, strict=True):
+        users.append(await enter(stack, name, url, *(urls[:1] if users else ())))
+        assert await say(users[-1], f'I am {name}') == f'{name}: I am {name}'
+    return users
+
+
+async def test_killed_participant_returns_with_the_same_command():
+    urls = free_urls(3)
+    async with asyncio.timeout(TIMEOUT), AsyncExitStack() as stack:
+        *_, cyd = await enter_three(stack, urls)
+        cyd.kill()
+        await cyd.wait()
+        cyd = await enter(stack, 'cyd', urls[2], urls[0])
+        assert await read_until(cyd, 'ann') == 'ann: I am ann'
+
+
+async def test_two_participants_can_leave_at_once():
+    async with asyncio.timeout(TIMEOUT), AsyncExitStack() as stack:
+        ann, *others = await enter_three(stack, free_urls(3))
+        for user in others:
+            user.stdin.close()
+        for user in others:
+            assert b'still a member' not in await user.stdout.read()
+        assert await say(ann, 'alone') == 'ann: alone'

@@ -105,8 +105,9 @@ class WebStore(Trial):
         self.code.cluster = cluster
         while True:
             value = str(self.simulation.now)
-            await request(self.code.app, 'PUT', '/time', value)
-            if (found := await request(self.code.app, 'GET', '/time')) != value:
+            # By default, FastAPI would take this path for itself.
+            await request(self.code.app, 'PUT', '/docs', value)
+            if (found := await request(self.code.app, 'GET', '/docs')) != value:
                 self.breach(f'{value} was stored, but {found} was read')
             self.print(value)
             await asyncio.sleep(1)
