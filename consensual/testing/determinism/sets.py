@@ -7,6 +7,8 @@ looks only at the real type of each value: even `isinstance` would evaluate a la
 import ast
 import gc
 import linecache
+import re
+import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
@@ -58,33 +60,52 @@ def _references_of(value: Any) -> Iterator[object]:
     if kind is FunctionType:
         yield vars(value).get('__wrapped__')  # such as the function of a command
         if is_of_user(value):
-            yield from _references_of_function(value)
+            yield value.__defaults__, value.__kwdefaults__, value.__closure__
+            yield from _look_up(names_in(value.__code__), value.__globals__)
+            yield from _references_of_annotations(value, value.__globals__)
     elif issubclass(kind, type):
         if is_of_user(value):
-            yield value.__bases__
-            # Pydantic, `ABC` and `TypedDict` keep sets of their own in special attributes.
-            for name, attribute in vars(value).items():
-                if not name.startswith('__') or callable(attribute):
-                    yield attribute
-            yield get_annotations(value, eval_str=True)
+            yield from _references_of_class(value)
     elif kind.__module__ in ('typing', 'types', 'collections.abc'):  # an annotation
-        yield get_origin(value), get_args(value), getattr(value, '__value__', None)
+        yield get_origin(value), get_args(value)
+        yield getattr(value, '__value__', None), getattr(value, '__supertype__', None)  # aliases
     elif is_of_user(kind):
         yield kind
         yield object.__getattribute__(value, '__dict__')
 
 
-def _references_of_function(function: FunctionType) -> Iterator[object]:
-    names = names_in(function.__code__)
-    namespaces = [function.__globals__]
-    for namespace in namespaces:
-        for value in [namespace[name] for name in names & namespace.keys()]:
+def _references_of_class(cls: type) -> Iterator[object]:
+    attributes = vars(cls)
+    yield cls.__bases__, attributes.get('__orig_bases__')
+    yield [each.default_factory for each in attributes.get('__dataclass_fields__', {}).values()]
+    # Pydantic, `ABC` and `TypedDict` keep sets of their own in special attributes.
+    yield [each for name, each in attributes.items() if not name.startswith('__') or callable(each)]
+    yield from _references_of_annotations(cls, vars(sys.modules[cls.__module__]))
+
+
+def _references_of_annotations(owner: Any, namespace: dict[str, Any]) -> Iterator[object]:
+    # First use the text, because evaluation skips nested strings, and fails at one unknown name.
+    text = repr([*get_annotations(owner).values()])
+    if re.search(r'\b(frozen)?set\[', text):
+        yield set
+    yield from _look_up({*re.findall(r'\w+', text)}, namespace)
+    yield get_annotations(owner, eval_str=True)
+
+
+def _look_up(names: set[str], namespace: dict[str, Any]) -> Iterator[object]:
+    """Yield what the names mean in a namespace, and in the user's modules that they lead to."""
+    values = [namespace[name] for name in names & namespace.keys()]
+    values += [sys.modules[name] for name in names & sys.modules.keys()]  # imports in a function
+    modules = set()
+    for value in values:
+        if type(value) is not ModuleType:
             yield value
-            is_module = type(value) is ModuleType and is_of_user(value)
-            if is_module and all(vars(value) is not each for each in namespaces):
-                namespaces.append(vars(value))
-    yield function.__defaults__, function.__kwdefaults__, function.__closure__
-    yield get_annotations(function, eval_str=True)
+            continue
+        contents = vars(value)
+        is_namespace_package = '__path__' in contents and contents.get('__file__') is None
+        if value not in modules and (is_namespace_package or is_of_user(value)):
+            modules.add(value)
+            values += [contents[name] for name in names & contents.keys()]
 
 
 @cache
