@@ -28,8 +28,10 @@ class StarvationDetector:
         """Extend the streak. Return True, once, if it has reached no further job for too long."""
         if job not in self.streak:
             # The worker still advances, as through a backlog in which each job is postponed once.
+            has_warned = bool(self.streak) and self._deadline == inf
             self.streak.add(job)
-            self._deadline = now + STARVATION_TIME
+            if not has_warned:
+                self._deadline = now + STARVATION_TIME
             return False
         if now < self._deadline:
             return False

@@ -35,6 +35,10 @@ def test_time_of_an_earlier_streak_does_not_count():
     assert find_warnings([*[2, 1] * 25, None] * 5) == []
 
 
+def test_streak_is_not_reported_again_after_it_has_met_another_workers_job():
+    assert find_warnings([*[1] * 99, *[2] * 99]) == [60]
+
+
 def test_each_streak_is_reported():
     assert find_warnings([*[1] * 99, None] * 2) == [60, 160]
 
