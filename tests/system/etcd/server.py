@@ -17,6 +17,14 @@ from tests.system.etcd.sequences import LEASES, Body, Expiry, Outage, Pages, Req
 # revision at its start, whatever was compacted before.
 LAST = b'\xff\xff'
 
+# The last deletion is revision 1 of the next sequence, so a watch can see it. The first deletion
+# and the put make that event the same, whichever keys the previous sequence left behind.
+CLEAN_UP = [
+    Request('kv/deleterange', EVERYTHING),
+    Request('kv/put', {'key': LAST}),
+    Request('kv/deleterange', EVERYTHING),
+]
+
 Answers = tuple[list[Any], list[Any]]
 """The answer to each step of a sequence, and the events of all keys."""
 
@@ -68,7 +76,7 @@ class Server:
         last = _revision(self._ask(Request('kv/put', {'key': LAST})))
         # a negative revision is a compacted one only if the server has compacted any
         self._ask(Request('kv/compaction', {'revision': last}))
-        self._base = _revision(self._ask(Request('kv/deleterange', EVERYTHING)))
+        self._base = _revision(self._ask_all(CLEAN_UP)[-1])
         self._watch.send([('watch', to_json({'create_request': {**EVERYTHING, 'prev_kv': True}}))])
         self._watched_revision = self._base
         self._is_watching = self._watch.read_head() == 200 and bool(self._watch.read_message())
@@ -86,7 +94,7 @@ class Server:
             self._connection = connect(self._url, self._timeout)
         base = self._base
         before = [Request('lease/revoke', {'ID': lease}) for lease in self._leases]
-        after = [Request('kv/put', {'key': LAST}), Request('kv/deleterange', EVERYTHING)]
+        after = [Request('kv/put', {'key': LAST}), *CLEAN_UP]
         self._leases.clear()
         requests = [step for step in steps if isinstance(step, Request)]
         if len(requests) == len(steps):
@@ -95,7 +103,7 @@ class Server:
         else:
             self._ask_all(before)
             answers = [self._take(step) for step in steps] + self._ask_all(after)
-        *answers, put, deleted = answers
+        answers, (put, *_, deleted) = answers[: len(steps)], answers[len(steps) :]
         self._leases = {
             answer['ID']
             for step, (status, answer) in zip(steps, answers, strict=True)

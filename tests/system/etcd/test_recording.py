@@ -3,8 +3,9 @@
 import pytest
 
 from tests.system.etcd.comparison import Difference, compare_answers
-from tests.system.etcd.examples import EXAMPLES, REFUSED
+from tests.system.etcd.examples import EXAMPLES, REFUSED, created, put
 from tests.system.etcd.recording import recorded_examples, recorded_sequences
+from tests.system.etcd.sequences import Watch
 from tests.system.etcd.server import Server
 
 
@@ -24,6 +25,15 @@ def test_consensual_refuses_what_only_etcd_accepts(consensual: Server, name: str
     """Each of these differences has its reason in `REFUSED`."""
     answers, _ = consensual.run(EXAMPLES[name])
     assert answers[-1][0] == 400
+
+
+def test_answers_do_not_depend_on_the_previous_sequence(consensual: Server) -> None:
+    """The tests share a server, and run in any order. A watch can see the previous clean-up."""
+    steps = [put(b'a'), Watch((created(start_revision=1, prev_kv=True),), 2)]
+    consensual.run([])
+    after_nothing = consensual.run(steps)
+    consensual.run([put(b'left behind')])
+    assert consensual.run(steps) == after_nothing
 
 
 def test_another_answer_and_another_order_of_events_are_found() -> None:
