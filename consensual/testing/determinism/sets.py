@@ -1,43 +1,66 @@
 """`mentions_set`: tells whether a state machine may use a set, and so needs further hash seeds.
 
-The search reads the source, because the bytecode of a set differs between versions of Python. It
-looks only at the real type of each value: even `isinstance` would evaluate a lazy proxy.
+The search runs none of the user's code. It reads annotations in the source, because evaluating one
+can import a module or create a class. It looks only at the real type of each value: even
+`isinstance` would evaluate a lazy proxy. It also reads functions in the source, because the
+bytecode of a set differs between versions of Python.
 """
 
 import ast
 import gc
 import linecache
-import re
 import sys
+import typing
 from collections import deque
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import cache, cached_property, partial
-from inspect import get_annotations
 from types import CellType, FunctionType, MethodType, ModuleType
-from typing import Any, get_args, get_origin
+from typing import Any, NewType, get_args, get_origin
 
 from consensual.testing.determinism.hidden_state import is_of_user, names_in
 
 MAX_ITEMS = 1000
 """Only so many items of each container are searched, because a table can have millions."""
 
-CONTAINERS = dict, list, tuple, deque, CellType
+MAX_TOTAL_ITEMS = 20_000
+"""The same limit for all containers together, because tables can be nested."""
+
+CONTAINERS = dict, list, tuple, deque
 CACHE = type(cache(id))
-WRAPPERS = MethodType, classmethod, staticmethod, property, cached_property, partial, CACHE
+WRAPPERS = (
+    CellType,
+    MethodType,
+    classmethod,
+    staticmethod,
+    property,
+    cached_property,
+    partial,
+    CACHE,
+)
+TYPING_MODULES = 'typing', 'types', 'collections.abc'
+
+# The value of a `type` statement, and its syntax. Python 3.11 has neither.
+ALIAS = getattr(typing, 'TypeAliasType', None)
+ALIAS_NODE: Any = getattr(ast, 'TypeAlias', ())
 
 
 def mentions_set(objects: Iterable[object]) -> bool:
     """Return whether the data, the annotations or the code of the user's objects have a set."""
     waiting: deque[Any] = deque(objects)
     seen: dict[int, object] = {}  # keeps the values alive, so that no id is used again
+    items_left = MAX_TOTAL_ITEMS
     while waiting:
         value = waiting.popleft()
         if id(value) in seen:
             continue
         seen[id(value)] = value
-        with suppress(Exception):  # such as an annotation that only type checkers can resolve
+        if items_left and issubclass(type(value), CONTAINERS):
+            items = gc.get_referents(value)[: min(items_left, MAX_ITEMS)]
+            items_left -= len(items)
+            waiting.extend(items)
+        with suppress(Exception):  # such as an object without `__dict__`
             if _has_set(value):
                 return True
             waiting.extend(_references_of(value))
@@ -46,29 +69,32 @@ def mentions_set(objects: Iterable[object]) -> bool:
 
 def _has_set(value: Any) -> bool:
     """Return whether a value is a set, a class of sets, or a function that mentions one."""
-    if type(value) is FunctionType:
-        code = value.__code__
-        return is_of_user(value) and code.co_firstlineno in _functions_with_sets(code.co_filename)
-    return issubclass(value if issubclass(type(value), type) else type(value), AbstractSet)
+    if type(value) is not FunctionType:
+        return issubclass(value if issubclass(type(value), type) else type(value), AbstractSet)
+    definitions = _find_definitions(value) if is_of_user(value) else []
+    return any(_is_set(node) for each in definitions for node in ast.walk(each))
 
 
 def _references_of(value: Any) -> Iterator[object]:
-    """Yield what the user's code can reach through a value."""
+    """Yield what the user's code can reach through a value, apart from a container's items."""
     kind = type(value)
-    if issubclass(kind, CONTAINERS + WRAPPERS):
-        yield from gc.get_referents(value)[:MAX_ITEMS]
+    if issubclass(kind, WRAPPERS):
+        yield from gc.get_referents(value)
     if kind is FunctionType:
         yield vars(value).get('__wrapped__')  # such as the function of a command
         if is_of_user(value):
-            yield value.__defaults__, value.__kwdefaults__, value.__closure__
+            yield from (value.__defaults__, value.__kwdefaults__, *(value.__closure__ or ()))
             yield from _look_up(names_in(value.__code__), value.__globals__)
             yield from _references_of_annotations(value, value.__globals__)
     elif issubclass(kind, type):
         if is_of_user(value):
             yield from _references_of_class(value)
-    elif kind.__module__ in ('typing', 'types', 'collections.abc'):  # an annotation
-        yield get_origin(value), get_args(value)
-        yield getattr(value, '__value__', None), getattr(value, '__supertype__', None)  # aliases
+    elif kind is ALIAS:
+        yield from _references_of_annotations(value, vars(sys.modules[value.__module__]))
+    elif kind is NewType:
+        yield value.__supertype__
+    elif kind.__module__ in TYPING_MODULES:  # such as `list[Order]`
+        yield from (get_origin(value), *get_args(value))
     elif is_of_user(kind):
         yield kind
         yield object.__getattribute__(value, '__dict__')
@@ -76,20 +102,29 @@ def _references_of(value: Any) -> Iterator[object]:
 
 def _references_of_class(cls: type) -> Iterator[object]:
     attributes = vars(cls)
-    yield cls.__bases__, attributes.get('__orig_bases__')
-    yield [each.default_factory for each in attributes.get('__dataclass_fields__', {}).values()]
-    # Pydantic, `ABC` and `TypedDict` keep sets of their own in special attributes.
-    yield [each for name, each in attributes.items() if not name.startswith('__') or callable(each)]
+    yield from (*cls.__bases__, *attributes.get('__orig_bases__', ()))
+    yield attributes.get('__annotations__')  # also of a class that a function has generated
+    yield from (it.default_factory for it in attributes.get('__dataclass_fields__', {}).values())
+    # Pydantic, `ABC` and `TypedDict` keep sets of their own in special attributes. Since Python
+    # 3.14, the function that evaluates the annotations refers to all of those.
+    for name, attribute in attributes.items():
+        is_special_method = callable(attribute) and not name.startswith('__annotate')
+        if is_special_method or not name.startswith('__'):
+            yield attribute
     yield from _references_of_annotations(cls, vars(sys.modules[cls.__module__]))
 
 
 def _references_of_annotations(owner: Any, namespace: dict[str, Any]) -> Iterator[object]:
-    # First use the text, because evaluation skips nested strings, and fails at one unknown name.
-    text = repr([*get_annotations(owner).values()])
-    if re.search(r'\b(frozen)?set\[', text):
+    """Yield what the names in the annotations of a function, a class or an alias mean."""
+    names = {
+        name
+        for definition in _find_definitions(owner)
+        for annotation in _annotations_of(definition)
+        for name in _names_in_annotation(annotation)
+    }
+    if names & {'set', 'frozenset'}:
         yield set
-    yield from _look_up({*re.findall(r'\w+', text)}, namespace)
-    yield get_annotations(owner, eval_str=True)
+    yield from _look_up(names, namespace)
 
 
 def _look_up(names: set[str], namespace: dict[str, Any]) -> Iterator[object]:
@@ -103,26 +138,66 @@ def _look_up(names: set[str], namespace: dict[str, Any]) -> Iterator[object]:
             continue
         contents = vars(value)
         is_namespace_package = '__path__' in contents and contents.get('__file__') is None
-        if value not in modules and (is_namespace_package or is_of_user(value)):
+        has_types = contents.get('__name__') in (*TYPING_MODULES, 'collections')
+        if value not in modules and (is_namespace_package or has_types or is_of_user(value)):
             modules.add(value)
             values += [contents[name] for name in names & contents.keys()]
 
 
+def _find_definitions(value: Any) -> list[ast.AST]:
+    """Return the source of a function, a class or an alias; several if it is ambiguous."""
+    if type(value) is FunctionType:
+        code = value.__code__
+        return _definitions_in(code.co_filename).get(code.co_firstlineno, [])
+    path = vars(sys.modules[value.__module__])['__file__']
+    return _definitions_in(path).get(value.__name__, [])
+
+
 @cache
-def _functions_with_sets(path: str) -> set[int]:
-    """Return the first lines of a file's functions that mention a set, including decorators."""
+def _definitions_in(path: str) -> dict[int | str, list[ast.AST]]:
+    """Return a file's classes and aliases by name, and its functions by their first line."""
     if path.startswith('<'):  # generated, as by attrs
-        return set()
+        return {}
     try:
         tree = ast.parse(''.join(linecache.getlines(path)))
     except SyntaxError:  # the functions were generated from something else, such as a template
-        return set()
-    return {
-        min(each.lineno for each in (node, *getattr(node, 'decorator_list', ())))
-        for node in ast.walk(tree)
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda)
-        and any(map(_is_set, ast.walk(node)))
-    }
+        return {}
+    definitions: dict[int | str, list[ast.AST]] = {}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda):
+            first_line = min(each.lineno for each in (node, *getattr(node, 'decorator_list', ())))
+            definitions.setdefault(first_line, []).append(node)
+        elif isinstance(node, ast.ClassDef):
+            definitions.setdefault(node.name, []).append(node)
+        elif isinstance(node, ALIAS_NODE):
+            definitions.setdefault(node.name.id, []).append(node)
+    return definitions
+
+
+def _annotations_of(definition: ast.AST) -> list[ast.AST | None]:
+    if isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef):
+        arguments = [each for each in ast.walk(definition.args) if isinstance(each, ast.arg)]
+        return [definition.returns, *(each.annotation for each in arguments)]
+    if isinstance(definition, ast.ClassDef):
+        return [each.annotation for each in definition.body if isinstance(each, ast.AnnAssign)]
+    return [definition.value] if isinstance(definition, ALIAS_NODE) else []
+
+
+def _names_in_annotation(node: ast.AST | None) -> Iterator[str]:
+    match node:
+        case None | ast.Subscript(ast.Name('Literal') | ast.Attribute(attr='Literal')):
+            return
+        case ast.Call():  # in `Field(title='admins')`, a string is no quoted type
+            yield from (each.id for each in ast.walk(node) if isinstance(each, ast.Name))
+            yield from (each.attr for each in ast.walk(node) if isinstance(each, ast.Attribute))
+            return
+        case ast.Constant(str(text)):
+            with suppress(SyntaxError):
+                yield from _names_in_annotation(ast.parse(text.strip(), mode='eval'))
+        case ast.Name(name) | ast.Attribute(attr=name):
+            yield name
+    for child in ast.iter_child_nodes(node):
+        yield from _names_in_annotation(child)
 
 
 def _is_set(node: ast.AST) -> bool:
