@@ -16,7 +16,8 @@ from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import cache, cached_property, partial
-from types import CellType, FunctionType, MethodType, ModuleType
+from heapq import heappop, heappush
+from types import CellType, FunctionType, GetSetDescriptorType, MethodType, ModuleType
 from typing import Any, NewType, get_args, get_origin
 
 from consensual.testing.determinism.hidden_state import is_of_user, names_in
@@ -50,17 +51,23 @@ def mentions_set(objects: Iterable[object]) -> bool:
     """Return whether the data, the annotations or the code of the user's objects have a set."""
     waiting: deque[Any] = deque(objects)
     seen: dict[int, object] = {}  # keeps the values alive, so that no id is used again
-    items_left = MAX_TOTAL_ITEMS
-    while waiting:
+    # A heap with the smallest container first, so that a table cannot use up the limit before it.
+    unopened: list[tuple[int, int, list[object]]] = []
+    item_count = 0
+    while waiting or (unopened and item_count < MAX_TOTAL_ITEMS):
+        if not waiting:
+            size, _, items = heappop(unopened)
+            item_count += size
+            waiting.extend(items)
+            continue
         value = waiting.popleft()
         if id(value) in seen:
             continue
         seen[id(value)] = value
-        if items_left and issubclass(type(value), CONTAINERS):
-            items = gc.get_referents(value)[: min(items_left, MAX_ITEMS)]
-            items_left -= len(items)
-            waiting.extend(items)
-        with suppress(Exception):  # such as an object without `__dict__`
+        if issubclass(type(value), CONTAINERS):
+            items = gc.get_referents(value)[:MAX_ITEMS]
+            heappush(unopened, (len(items), len(seen), items))
+        with suppress(Exception):  # such as a class whose module is not in `sys.modules`
             if _has_set(value):
                 return True
             waiting.extend(_references_of(value))
@@ -69,10 +76,9 @@ def mentions_set(objects: Iterable[object]) -> bool:
 
 def _has_set(value: Any) -> bool:
     """Return whether a value is a set, a class of sets, or a function that mentions one."""
-    if type(value) is not FunctionType:
-        return issubclass(value if issubclass(type(value), type) else type(value), AbstractSet)
-    definitions = _find_definitions(value) if is_of_user(value) else []
-    return any(_is_set(node) for each in definitions for node in ast.walk(each))
+    if type(value) is FunctionType:
+        return is_of_user(value) and _code_has_set(*_locate(value))
+    return issubclass(value if issubclass(type(value), type) else type(value), AbstractSet)
 
 
 def _references_of(value: Any) -> Iterator[object]:
@@ -83,9 +89,7 @@ def _references_of(value: Any) -> Iterator[object]:
     if kind is FunctionType:
         yield vars(value).get('__wrapped__')  # such as the function of a command
         if is_of_user(value):
-            yield from (value.__defaults__, value.__kwdefaults__, *(value.__closure__ or ()))
-            yield from _look_up(names_in(value.__code__), value.__globals__)
-            yield from _references_of_annotations(value, value.__globals__)
+            yield from _references_of_function(value)
     elif issubclass(kind, type):
         if is_of_user(value):
             yield from _references_of_class(value)
@@ -96,8 +100,28 @@ def _references_of(value: Any) -> Iterator[object]:
     elif kind.__module__ in TYPING_MODULES:  # such as `list[Order]`
         yield from (get_origin(value), *get_args(value))
     elif is_of_user(kind):
-        yield kind
-        yield object.__getattribute__(value, '__dict__')
+        yield from (kind, _attributes_of(value))
+
+
+def _attributes_of(instance: object) -> object:
+    """Return the `__dict__` of an instance; None if it has none, or if that is a property."""
+    for cls in type(instance).__mro__:
+        if (descriptor := vars(cls).get('__dict__')) is not None:
+            return (
+                descriptor.__get__(instance) if type(descriptor) is GetSetDescriptorType else None
+            )
+    return None
+
+
+def _references_of_function(function: Any) -> Iterator[object]:
+    code = function.__code__
+    cells = dict(zip(code.co_freevars, function.__closure__ or (), strict=True))
+    cells.pop('__classdict__', None)  # `_references_of_class` chooses among these attributes
+    yield from (function.__defaults__, function.__kwdefaults__, *cells.values())
+    yield from _look_up(names_in(code), function.__globals__)
+    yield from _references_of_annotations(function, function.__globals__)
+    # Only these lead to local classes. Since Python 3.14, reading `__annotations__` evaluates them.
+    yield function.__annotate__ if sys.version_info >= (3, 14) else function.__annotations__
 
 
 def _references_of_class(cls: type) -> Iterator[object]:
@@ -105,23 +129,14 @@ def _references_of_class(cls: type) -> Iterator[object]:
     yield from (*cls.__bases__, *attributes.get('__orig_bases__', ()))
     yield attributes.get('__annotations__')  # also of a class that a function has generated
     yield from (it.default_factory for it in attributes.get('__dataclass_fields__', {}).values())
-    # Pydantic, `ABC` and `TypedDict` keep sets of their own in special attributes. Since Python
-    # 3.14, the function that evaluates the annotations refers to all of those.
-    for name, attribute in attributes.items():
-        is_special_method = callable(attribute) and not name.startswith('__annotate')
-        if is_special_method or not name.startswith('__'):
-            yield attribute
+    # Pydantic, `ABC` and `TypedDict` keep sets of their own in special attributes.
+    yield from (it for name, it in attributes.items() if not name.startswith('__') or callable(it))
     yield from _references_of_annotations(cls, vars(sys.modules[cls.__module__]))
 
 
 def _references_of_annotations(owner: Any, namespace: dict[str, Any]) -> Iterator[object]:
     """Yield what the names in the annotations of a function, a class or an alias mean."""
-    names = {
-        name
-        for definition in _find_definitions(owner)
-        for annotation in _annotations_of(definition)
-        for name in _names_in_annotation(annotation)
-    }
+    names = _annotated_names(*_locate(owner))
     if names & {'set', 'frozenset'}:
         yield set
     yield from _look_up(names, namespace)
@@ -144,13 +159,27 @@ def _look_up(names: set[str], namespace: dict[str, Any]) -> Iterator[object]:
             values += [contents[name] for name in names & contents.keys()]
 
 
-def _find_definitions(value: Any) -> list[ast.AST]:
-    """Return the source of a function, a class or an alias; several if it is ambiguous."""
+def _locate(value: Any) -> tuple[str, int | str]:
+    """Return the file of a function, a class or an alias, and its key in `_definitions_in`."""
     if type(value) is FunctionType:
-        code = value.__code__
-        return _definitions_in(code.co_filename).get(code.co_firstlineno, [])
-    path = vars(sys.modules[value.__module__])['__file__']
-    return _definitions_in(path).get(value.__name__, [])
+        return value.__code__.co_filename, value.__code__.co_firstlineno
+    return vars(sys.modules[value.__module__])['__file__'], value.__name__
+
+
+@cache
+def _code_has_set(path: str, key: int | str) -> bool:
+    definitions = _definitions_in(path).get(key, [])
+    return any(_is_set(node) for each in definitions for node in ast.walk(each))
+
+
+@cache
+def _annotated_names(path: str, key: int | str) -> set[str]:
+    return {
+        name
+        for definition in _definitions_in(path).get(key, [])
+        for annotation in _annotations_of(definition)
+        for name in _names_in_annotation(annotation)
+    }
 
 
 @cache
