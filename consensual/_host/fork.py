@@ -13,7 +13,6 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from random import Random, SystemRandom
 from socket import socket
 from weakref import WeakSet
 
@@ -24,11 +23,6 @@ def at_fork(**hooks: Callable[[], object]) -> None:
     """Call `os.register_at_fork`, where the system can fork."""
     if hasattr(os, 'register_at_fork'):
         os.register_at_fork(**hooks)
-
-
-def new_random() -> Random:
-    """Return a generator without a state, so that forks of this process draw different numbers."""
-    return SystemRandom()
 
 
 def never_free(item: object) -> None:
