@@ -1,9 +1,11 @@
-"""Draws Pydantic models and collections with a length limit, both ordinary and awkward ones."""
+"""Draws Pydantic models, unions and limited collections, both ordinary and awkward ones."""
 
-from dataclasses import dataclass, make_dataclass
-from datetime import UTC, date, datetime, time, timedelta
+import json
+from collections.abc import Callable
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from enum import IntFlag
+from enum import Enum, IntFlag
 from http import HTTPStatus
 from math import inf
 from pathlib import Path
@@ -11,6 +13,7 @@ from random import Random
 from typing import Annotated, Any, Literal, NamedTuple, Self
 from uuid import UUID
 
+import msgspec
 from msgspec import Meta, Struct
 from pydantic import (
     AwareDatetime,
@@ -18,17 +21,86 @@ from pydantic import (
     Field,
     GetPydanticSchema,
     RootModel,
+    TypeAdapter,
     computed_field,
     create_model,
     field_serializer,
 )
 
+from consensual import Conversion, register_type
 from tests.integration.objects import drawn_types as drawn
 from tests.integration.objects.drawn_types import BERLIN, Channel, Colour
 from tests.support.objects.undecodable import Labelled, Period
 
 Case = tuple[Any, list[Any]]
 """An annotation, and values that may or may not fit it."""
+
+
+user_calls: list[str] = []
+"""The hooks, conversions and factories below note each of their calls here."""
+
+
+class Open(Enum):
+    """Makes up a member for each unknown value."""
+
+    MAIL = 'mail'
+
+    @classmethod
+    def _missing_(cls, value: object) -> Self:
+        user_calls.append('_missing_')
+        member = object.__new__(cls)
+        member._name_, member._value_ = 'UNKNOWN', value
+        return member
+
+
+class Ratio(Enum):
+    """Has a value that msgspec can write, but not read."""
+
+    HALF = 0.5
+
+
+@dataclass
+class Money:
+    currency: str
+
+
+def dump_money(money: Money) -> str:
+    user_calls.append('dump')
+    return money.currency.lower()
+
+
+def load_money(currency: str) -> Money:
+    user_calls.append('load')
+    return Money({'eur': 'EUR'}[currency])
+
+
+register_type(Money, Conversion(str, dump=dump_money, load=load_money))
+
+
+@dataclass
+class Hooked:
+    count: int
+
+    def __post_init__(self) -> None:
+        user_calls.append('__post_init__')
+        if self.count == 1:
+            raise ValueError('must not be 1')
+
+
+def next_serial() -> int:
+    user_calls.append('factory')
+    return 7
+
+
+@dataclass
+class Numbered:
+    serial: int = field(default_factory=next_serial)
+
+
+@dataclass
+class Flat:
+    weight: float
+    name: str
 
 
 class Access(IntFlag):
@@ -74,8 +146,19 @@ def make_deep_cases() -> list[Case]:
 
 
 NOON = datetime(2026, 1, 2, 12, tzinfo=UTC)
+PARSED = TypeAdapter(datetime).validate_python('2026-01-02T12:00:00+05:30')
+OFFSETS = [NOON.replace(tzinfo=timezone(timedelta(seconds=it))) for it in (3600, -86340, 61, 60.5)]
 
 LEAVES: list[Case] = [
+    (datetime, [PARSED, PARSED.replace(fold=1), *OFFSETS]),
+    (dict[datetime, int], [{PARSED: 1, OFFSETS[0]: 2}, {NOON: 1, OFFSETS[2]: 2}]),
+    (Any, [{'a': [1, 0.5, None, 'é']}, 2**70, {'a': {1: 2}}, [inf], [Channel.SMS], '\ud800']),
+    (Open, [Open.MAIL, Open('sms')]),
+    (Money, [Money('EUR'), Money('USD'), Money(None)]),  # type: ignore[arg-type]
+    (Hooked, [Hooked(0)]),
+    (Numbered, [Numbered()]),
+    (Flat, [Flat(0.5, 'a'), Flat(1, '$as')]),
+    (list[float], [[0.5, 1e22], [1]]),
     (int, [0, -(2**63), 2**70, True, '1']),
     (float, [0.5, -0.0, 1e22, 1, 2**60 + 1, inf]),
     (str, ['', 'é😀"$set', '\ud800', Channel.MAIL]),
@@ -201,6 +284,43 @@ def in_optional(case: Case) -> Case:
     return inner | None, [*values, None]
 
 
+def in_tuple(case: Case) -> Case:
+    inner, values = case
+    return tuple[tuple[inner, ...], int], [*(((each,), 1) for each in values), ((), 1, 2)]
+
+
+def in_union(case: Case) -> Case:
+    """Return a tagged union of two dataclasses with the same fields, a model and None."""
+    first, second, model = in_dataclass(case), in_dataclass(case), in_model(case)
+    return first[0] | second[0] | model[0] | None, [*first[1], second[1][0], model[1][0], None]
+
+
+def beside_any(case: Case) -> Case:
+    """Return a model that also has `Any`, so that earlier releases write it by its form."""
+    return in_model(in_tuple_with(case, Any, {'a': 1}))
+
+
+def beside_path(case: Case) -> Case:
+    """Return a value that is not plain as a whole, and that msgspec cannot read."""
+    return in_tuple_with(case, Path, Path('a'))
+
+
+def in_tuple_with(case: Case, annotation: Any, other: object) -> Case:
+    inner, values = case
+    return tuple[inner, annotation], [(each, other) for each in values]
+
+
+LAYERS: list[Callable[[Case], Case]] = [
+    in_model,
+    in_limited_list,
+    in_limited_dict,
+    in_union,
+    beside_any,
+    beside_path,
+]
+"""Each of these gives a type that has a fast path, unless something inside it prevents that."""
+
+
 def draw_case(seed: int) -> Case:
     """Return a leaf inside a model or a limited collection, and up to two more layers."""
     random = Random(seed)
@@ -208,8 +328,63 @@ def draw_case(seed: int) -> Case:
     def in_any_model(case: Case) -> Case:
         return in_model(case, random.choice(BASES))
 
-    required = [in_model, in_any_model, in_limited_list, in_limited_dict]
+    required = [*LAYERS, in_any_model]
+    optional = in_dataclass, in_optional, in_tuple
     case = random.choice(LEAVES)
-    for layer in random.choices([*required, in_dataclass, in_optional], k=random.randint(1, 2)):
+    for layer in random.choices([*required, *optional], k=random.randint(1, 2)):
         case = layer(case)
     return random.choice(required)(case)
+
+
+_REPLACEMENTS = None, False, 1, 1.0, 'NaN', 'sms', [], {}, '2026-01-02T12:00:00+00:00'
+
+
+def edit_json(text: str | bytes, random: Random) -> str:
+    """Return JSON in which one value is removed, moved, added or replaced."""
+    root = [json.loads(text)]
+    places: list[tuple[Any, Any]] = [(root, 0)]
+    for parent, key in places:
+        if isinstance(inner := parent[key], dict | list):
+            keys = inner if isinstance(inner, dict) else range(len(inner))
+            places += [(inner, each) for each in keys]
+    parent, key = random.choice(places[1:] or places)
+    match random.randrange(6):
+        case 0 if parent is not root:
+            del parent[key]
+        case 1 if isinstance(parent, dict):
+            parent[key] = parent.pop(key)
+        case 1 | 2 if isinstance(parent, list):
+            parent.append(parent[key])
+        case 2:
+            parent[random.choice(['new', '$as', '$set', '$type'])] = {}
+        case _:
+            parent[key] = random.choice(_REPLACEMENTS)
+    return msgspec.json.encode(root[0]).decode()
+
+
+def make_record(kind: str, fields: list[tuple[Any, ...]]) -> Any:
+    """Return a class with fields that are given as (name, type) or (name, type, default)."""
+    if kind == 'model':
+        declared = {name: (type_, *(default or [...])) for name, type_, *default in fields}
+        return create_model('Line', **declared)
+    if kind == 'struct':
+        return msgspec.defstruct('Line', fields)
+    return make_dataclass('Line', fields, slots=kind == 'slots')
+
+
+RECORD_KINDS = 'model', 'struct', 'dataclass', 'slots'
+
+UPGRADES: dict[str, tuple[list[tuple[Any, ...]], list[tuple[Any, ...]], list[object]]] = {
+    'added float': ([], [('discount', float, 0)], []),
+    'added decimal': ([], [('price', Decimal, 0)], []),
+    'added record': ([], [('inner', Flat | None, None)], []),
+    'removed field': ([('note', str)], [], ['a']),
+    'int to float': ([('size', int)], [('size', float)], [1]),
+    'str to optional': ([('note', str)], [('note', str | None)], ['a']),
+    'str to union': ([('note', str)], [('note', str | Path)], ['a']),
+    'record to union': ([('inner', Flat)], [('inner', Flat | Hooked)], [Flat(0.5, 'a')]),
+    'default no longer None': ([('place', Path, None)], [('place', Path, Path('a'))], []),
+    'removed member': ([('channel', Channel)], [('channel', Open)], [Channel.SMS]),
+    'reordered': ([('a', int), ('b', int)], [('b', int), ('a', int)], [1, 2]),
+}
+"""The fields of a record in an earlier and a later schema, and the earlier field values."""
