@@ -21,6 +21,8 @@ Outcome = TypeVar('Outcome')
 CAPACITY = 1024
 """Maximum number of sessions. Opening one more evicts the least recently used session."""
 
+_ACKNOWLEDGE = '@acknowledge'
+
 
 class Rejection(Enum):
     """Why a command in the log is not applied. Any later retry of it is rejected, too."""
@@ -42,7 +44,16 @@ def acknowledge(session_id: int, newest: int) -> Command:
     """
     sequence = newest
     lowest_pending = newest + 1
-    return Command(session_id, sequence, lowest_pending, '@acknowledge', 'null')
+    return Command(session_id, sequence, lowest_pending, _ACKNOWLEDGE, 'null')
+
+
+def is_acknowledgement(payload: object) -> bool:
+    """Return whether an entry's payload was made by `acknowledge`, and so calls no handler."""
+    return (
+        type(payload) is Command
+        and payload.action == _ACKNOWLEDGE
+        and payload.sequence < payload.lowest_pending
+    )
 
 
 @dataclass(slots=True, eq=False)
