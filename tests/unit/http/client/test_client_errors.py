@@ -75,3 +75,27 @@ def test_lost_session_keeps_only_its_reason() -> None:
 def test_error_of_a_handler_is_not_changed() -> None:
     error = ProcessorFailed('the payment timed out after 2 s')
     assert with_timeout_of_call(error, 5.0) is error
+
+
+@pytest.mark.more
+def test_error_lists_only_the_latest_former_leaders() -> None:
+    with Simulation(Counter, heartbeat=0.5, compares_states=False) as simulation:
+        first, second = simulation.start_cluster(2)
+        client = simulation.client('web')
+        counter = client.object(Counter)
+        for number in range(5):
+            pod = simulation.add(f'pod{number}')
+            assert first.attach_nodes(pod.name).result() is None
+            assert first.transfer_leadership(pod.name).result() is None
+            client.call(counter.add()).result()
+            simulation.run(3)
+            pod.crash()
+            client.call(counter.add())
+            simulation.run(15)
+            assert first.detach_nodes(pod.name).result() is None
+        first.crash()
+        second.crash()
+        call = client.call(counter.add())
+        assert simulation.run_until(lambda: call.is_done)
+        assert set(re.findall(r'pod\d', str(call.error))) <= {'pod3', 'pod4'}
+        assert 'n1' in str(call.error)
