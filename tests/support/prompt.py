@@ -1,4 +1,4 @@
-"""Runs statements as `python -m asyncio` does, for the `pycon` blocks of `tests.support.pages`.
+"""Runs statements with top-level `await`, for the `pycon` blocks of `tests.support.pages`.
 
 Each line of the input is a statement, as a JSON string. Each line of the output is a JSON list:
 what the statement printed, and the last line of its traceback, if it raised.
@@ -32,20 +32,24 @@ async def execute(source: str, names: dict[str, Any]) -> str | None:
 
 
 async def serve(timeout: float) -> None:
-    """Run statements until the input ends. Tasks that they have started go on between them."""
+    """Run statements until the input ends.
+
+    As in a script, other tasks run only while a statement awaits. So a page cannot rely on the
+    pauses of a person who types.
+    """
     # Annotations of a class are resolved in the module that it names.
     module = sys.modules['__main__'] = ModuleType('__main__')
     names = vars(module)
     names['asyncio'] = asyncio
-    while line := await asyncio.to_thread(sys.stdin.readline):
+    while line := sys.stdin.readline():
         faulthandler.dump_traceback_later(timeout, exit=True)
         with redirect_stdout(io.StringIO()) as output:
-            error = await asyncio.create_task(execute(json.loads(line), names))
+            error = await execute(json.loads(line), names)
         faulthandler.cancel_dump_traceback_later()
         print(json.dumps([output.getvalue(), error]), file=sys.__stdout__, flush=True)
 
 
 if __name__ == '__main__':
-    # What a task prints between two statements must not be taken for an answer.
+    # What a thread prints between two statements must not be taken for an answer.
     sys.stdout = sys.stderr
     asyncio.run(serve(timeout=float(sys.argv[1])))
