@@ -189,7 +189,9 @@ class Health:
 
     async def _check_voter(self) -> None:
         status = self._node.status
-        if is_among(status.url, status.learners):
+        # Without a leader, a restarted voter cannot tell that its promotion was committed.
+        is_joining = status.leader is not None and self._node.client_sessions.is_joining
+        if is_joining or is_among(status.url, status.learners):
             raise EtcdError(UNAVAILABLE, 'not supported for learner')
 
     # gRPC

@@ -93,6 +93,10 @@ class Configuration(Struct, frozen=True, array_like=True, gc=False):
         """
         return next((member for member in self.members if member.id == node_id), None)
 
+    def select(self, node_ids: Collection[NodeId]) -> list[Member]:
+        """Return all members with those ids, including a learner that shares a voter's id."""
+        return [member for member in self.members if member.id in node_ids]
+
     def without(self, node_ids: Collection[NodeId]) -> 'Configuration':
         """Return the configuration without the members that have those ids.
 

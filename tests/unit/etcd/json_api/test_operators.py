@@ -238,3 +238,29 @@ async def test_hash_of_a_revision_is_the_same_on_all_members_and_after_further_w
             400,
             error(11, 'etcdserver: mvcc: required revision is a future revision'),
         )
+
+
+@pytest.mark.more
+async def test_new_member_is_a_learner_for_the_probe_until_its_promotion_is_committed() -> None:
+    async with (
+        Stores('a', idle='b', election_timeout=60) as cluster,
+        served(cluster['b']) as client,
+    ):
+        a, b = cluster['a'], cluster['b']
+
+        async def delay_in_joint_consensus(deliver: Any) -> Any:
+            if len(b.status.voters) == 2 and not b.status.stable:
+                await is_checked.wait()
+            return await deliver()
+
+        is_checked = asyncio.Event()
+        cluster.network.add(delay_in_joint_consensus, receiver='b')
+        attaching = asyncio.create_task(a.operations.attach_nodes([b.url]))
+        async for status in b.watch():
+            if len(status.voters) == 2:
+                break
+        assert (await get(client, '/readyz/non_learner'))[0] == 503
+        is_checked.set()
+        await attaching
+        await b.ensure_linearizable()
+        assert await get(client, '/readyz/non_learner') == (200, 'ok\n')

@@ -21,6 +21,7 @@ from tests.support.core_values import (
     ELECTION_TIMEOUT,
     acknowledge,
     append_entries,
+    configuration,
     request_vote,
     route,
 )
@@ -177,3 +178,36 @@ def test_leader_votes_for_the_target_of_its_transfer():
     request = request_vote(sender='b', term=3, last=(2, 2), is_transfer=True)
     assert core.ask(request).granted
     assert (core.role, core.state.current_term) == ('follower', 3)
+
+
+def test_leader_appends_no_configuration_after_timeout_now():
+    """The target would lack that entry, and could lose its election."""
+    core = settled_leader()
+    core.attach('d')
+    core.transfer('b')
+    assert core.drain(TimeoutNow) == [TimeoutNow(route('a', 'b'), term=2)]
+    before = core.entries
+    core.answer_inquire('d')
+    assert core.entries == before
+
+
+def test_change_continues_after_a_transfer_has_failed():
+    core = settled_leader()
+    core.attach('d')
+    core.transfer('b')
+    core.answer_inquire('d')
+    core.step(RequestFailed(core.sent(TimeoutNow, 'b')))
+    assert core.state.configuration == configuration('abc', learners='d')
+
+
+def test_leader_completes_a_joint_configuration_before_timeout_now():
+    """The old majority may need this leader, which may be about to stop."""
+    core = settled_leader('abcd')
+    core.begin_to_detach('d')
+    core.transfer('b')
+    core.acknowledge_all('b')
+    assert core.state.configuration.is_joint
+    assert core.drain(TimeoutNow) == []
+    core.acknowledge_all('c', 'b')
+    assert core.state.configuration == configuration('abc')
+    assert core.drain(TimeoutNow) == [TimeoutNow(route('a', 'b'), term=2)]
