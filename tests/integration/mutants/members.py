@@ -177,22 +177,20 @@ MEMBERS = (
 
 REQUESTS = 'driver/requests/membership.py'
 WAITING_CHANGES = 'tests/unit/raft/node/membership/test_waiting_changes.py'
-NO_LEADER_CHECK = Edit(MEMBERSHIP, 'if request.incarnations is UNSET:', 'if True:')
 
 WAITING_TURN = (
     Mutant(
         'leader_removes_a_replacement',
-        NO_LEADER_CHECK,
+        Edit(MEMBERSHIP, 'if request.incarnations is UNSET:', 'if True:'),
         'a waiting change applies only to the incarnations that its caller meant',
         0,
         killed_by=(WAITING_CHANGES, 'test_waiting_change_spares_a_replacement_at_the_same_url'),
     ),
     Mutant(
-        'removal_waits_for_a_returning_node',
-        Edit(REQUESTS, 'and not has_new_member and', 'and'),
-        'the wait ends when a named node has another incarnation',
+        'leader_removes_a_returning_node',
+        Edit(MEMBERSHIP, 'not _incarnations_at(leader, member)', 'not {member.incarnation}'),
+        'a node that waits for its readmission is a replacement, too',
         0,
-        also=NO_LEADER_CHECK,
         killed_by=(
             WAITING_CHANGES,
             'test_waiting_removal_spares_a_node_that_returns_with_an_empty_disk',

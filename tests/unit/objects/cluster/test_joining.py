@@ -28,7 +28,7 @@ def wait_for_probe(simulation, node):
 def wait_for_status(_simulation, node):
     async def watch():
         async for status in node.node.watch():
-            if status.stable and status.url in status.voters:
+            if status.stable and status.role != 'detached':
                 break
 
     node.call(watch()).result()
@@ -90,7 +90,7 @@ def test_ready_waits_for_a_promotion_only_until_the_timeout(stuck, caplog):
         new.call(new.cluster.ready()).result()
     assert 2 <= stuck.now - began < 2.5
     assert new.url in new.status.learners
-    assert 'new is ready, but has not finished joining' in caplog.text
+    assert 'new has caught up, but has not finished joining' in caplog.text
 
 
 def test_voter_is_ready_while_another_node_is_joining(stuck):
@@ -99,13 +99,35 @@ def test_voter_is_ready_while_another_node_is_joining(stuck):
     assert why_not_ready(voter.node) is None
 
 
-def test_ready_returns_when_the_joining_node_is_dropped(stuck):
-    new = stuck['new']
-    ready = new.call(new.cluster.ready())
-    stuck.run(0.2)
-    assert not ready.is_done
-    stuck['n1'].detach_nodes('new')
-    assert ready.result(limit=0.5) is None
+@pytest.mark.more
+def test_ready_waits_for_a_dropped_learner_that_joins_again():
+    with Simulation(Counter, write_time=0.02, heartbeat=0.5, timeout=300) as simulation:
+        leader, _, node = start_cluster(simulation, 3)
+        node.restart(with_disk=False)
+        assert simulation.run_until(lambda: node.status.role != 'detached')
+        node.disk.stall(0.5)
+        ready = node.call(node.cluster.ready())
+        simulation.run(0.3)
+        simulation.isolate(node.name)
+        assert simulation.run_until(lambda: leader.status.stable, 200)
+        simulation.heal()
+        ready.result()
+        assert (node.status.role, node.status.stable) == ('follower', True)
+
+
+def test_ready_returns_quietly_when_the_joining_node_stops(caplog):
+    with Simulation(Counter, write_time=0.02) as simulation:
+        start_cluster(simulation, 2)
+        new = simulation.add('new', peers=['n1', 'new'])
+        assert simulation.run_until(lambda: new.status.role != 'detached')
+        new.disk.stall(1)
+        ready = new.call(new.cluster.ready())
+        simulation.run(0.3)
+        assert not ready.is_done
+        with caplog.at_level(logging.INFO):
+            new.spawn('stop', new.node.stop())
+            assert ready.result(limit=2) is None
+        assert 'has not finished joining' not in caplog.text
 
 
 def test_replica_stays_ready_while_it_is_promoted():

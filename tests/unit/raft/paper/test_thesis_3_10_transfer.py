@@ -211,3 +211,16 @@ def test_leader_completes_a_joint_configuration_before_timeout_now():
     core.acknowledge_all('c', 'b')
     assert core.state.configuration == configuration('abc')
     assert core.drain(TimeoutNow) == [TimeoutNow(route('a', 'b'), term=2)]
+
+
+def test_slow_joint_configuration_is_left_to_the_successor():
+    """The leader's own links may be what delays the commit."""
+    core = settled_leader('abcd')
+    core.begin_to_detach('d')
+    core.transfer('b')
+    core.acknowledge_all('b')
+    core.send_heartbeats(ELECTION_TIMEOUT / 2, 'b')
+    assert core.drain(TimeoutNow) == [TimeoutNow(route('a', 'b'), term=2)]
+    before = core.entries
+    core.acknowledge_all('c')
+    assert (core.state.commit_index, core.entries) == (core.state.log.last_index, before)
