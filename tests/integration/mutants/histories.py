@@ -47,7 +47,7 @@ CONTRADICTED = (
     ),
     _tested(
         'fails_before_it_has_left_durably',
-        Edit(HISTORIES, ' and state.durability.is_hard_state_durable', ''),
+        Edit(HISTORIES, 'state.durability.is_hard_state_durable', 'True'),
         KEEPS,
         'test_node_fails_only_once_it_has_left_durably',
     ),
@@ -83,7 +83,7 @@ CONTRADICTED = (
     ),
     _tested(
         'overlooks_a_second_leader_of_a_term',
-        Edit(HISTORIES, ' or _repeats_term(state, index, entry)', ''),
+        Edit(HISTORIES, 'or _repeats_term(state, index, entry)', 'or False'),
         KEEPS,
         'test_different_entries_after_the_snapshot_show_two_leaders_of_one_term',
     ),
