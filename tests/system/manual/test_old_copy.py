@@ -44,6 +44,7 @@ async def part_histories(cluster: ProcessCluster, old_copy: Path) -> None:
     """Let a and b acknowledge `KEYS` while c is down. Then restore b, and let b and c elect."""
     a, b, c = cluster.processes
     await start(cluster.processes)
+    await wait_until(lambda: cluster.is_ready(a))  # until then, the bootstrap needs all three
     await wait_until(cluster.has_converged)
     await asyncio.gather(b.kill(), c.kill())
     shutil.copytree(b.folder, old_copy)
