@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
+from importlib.util import find_spec
 from math import isnan, nan
 from pathlib import Path
 from statistics import median
@@ -38,6 +39,7 @@ LOADS = {
     'many': Load('a job in `put_many` of 256', 'many', 256, 2048),
     'work': Load('a job in `work`', 'work', 256, 2048),
     'result': Load('a job with a result', 'result', 256, 1024),
+    'model': Load('a whole job with a Pydantic model', 'model', 256, 512),
 }
 FORMATS = {'bytecodes': ',.0f', 'commands': '.2f', 'messages': '.2f'}
 
@@ -49,6 +51,9 @@ def main(arguments: Sequence[str]) -> int:
     """Run the benchmark and print tables; return the exit status."""
     options = parse(arguments)
     loads = [LOADS[name] for name in options.only]
+    if LOADS['model'] in loads and not find_spec('pydantic'):
+        print('The job with a model is not measured; it needs pip install pydantic.')
+        loads.remove(LOADS['model'])
     if options.cpu:
         print_times(loads, options.earlier, options.cpu)
     else:

@@ -224,32 +224,74 @@ class Consensual(System):
         return count
 
 
-class ConsensualPydantic(Consensual):
-    """The same with a Pydantic model as the item. The 100 bytes are one of its fields."""
+class ConsensualRecords(Consensual):
+    """The same with a structured item. The 100 bytes are its field `note`."""
+
+    example: str
+    """The name of an item, for `resolve_name`."""
+
+    @abstractmethod
+    def add_note(self, example: Any, note: str) -> Any:
+        """Return a copy of the item that has this note."""
+
+    @abstractmethod
+    def note_of(self, item: Any) -> str:
+        """Return the note of an item."""
+
+    def list_forms(self) -> dict[str, Drain]:
+        return {}  # only whole jobs are measured, because `put` has most of an item's cost
+
+    def list_whole_forms(self) -> dict[str, tuple[Produce, Drain]]:
+        example = resolve_name(self.example)
+
+        async def produce_items(produce: Produce, producers: int, notes: list[str]) -> None:
+            await produce(producers, [self.add_note(example, note) for note in notes])
+
+        async def drain(workers: int, count: int, handle: Handler) -> float:
+            return await self.drain_by_work(workers, count, lambda item: handle(self.note_of(item)))
+
+        singly = partial(produce_singly, lambda _, item: self.produced.put(item))
+        return {
+            'work': (partial(produce_items, singly), drain),
+            'work, put_many': (partial(produce_items, self.produce_in_batches), drain),
+        }
+
+
+class ConsensualPydantic(ConsensualRecords):
+    """The item is a Pydantic model."""
 
     item_type = 'benchmarks.workers.queue_items:Order'
+    example = 'benchmarks.workers.queue_items:ORDER'
 
     @staticmethod
     def find_missing() -> str:
         return '' if find_spec('pydantic') else 'pip install pydantic'
 
-    def list_forms(self) -> dict[str, Drain]:
-        return {}  # only whole jobs are measured, because `put` has most of a model's cost
+    def add_note(self, example: Any, note: str) -> Any:
+        return example.model_copy(update={'note': note})
 
-    def list_whole_forms(self) -> dict[str, tuple[Produce, Drain]]:
-        from benchmarks.workers.queue_items import EXAMPLE
+    def note_of(self, item: Any) -> str:
+        return item.note
 
-        async def produce_orders(produce: Produce, producers: int, notes: list[str]) -> None:
-            await produce(producers, [EXAMPLE.model_copy(update={'note': note}) for note in notes])
 
-        async def drain(workers: int, count: int, handle: Handler) -> float:
-            return await self.drain_by_work(workers, count, lambda order: handle(order.note))
+class ConsensualAny(ConsensualPydantic):
+    """The item is a Pydantic model with a `dict[str, Any]` and a parsed date."""
 
-        singly = partial(produce_singly, lambda _, order: self.produced.put(order))
-        return {
-            'work': (partial(produce_orders, singly), drain),
-            'work, put_many': (partial(produce_orders, self.produce_in_batches), drain),
-        }
+    item_type = 'benchmarks.workers.queue_items:OpenOrder'
+    example = 'benchmarks.workers.queue_items:OPEN_ORDER'
+
+
+class ConsensualWebhook(ConsensualRecords):
+    """The item is a dict with 2 KB of JSON."""
+
+    item_type = 'benchmarks.workers.queue_webhook:Webhook'
+    example = 'benchmarks.workers.queue_webhook:WEBHOOK'
+
+    def add_note(self, example: Any, note: str) -> Any:
+        return example | {'note': note}
+
+    def note_of(self, item: Any) -> str:
+        return item['note']
 
 
 class Peer(System):
@@ -534,6 +576,8 @@ class Nats(Peer):
 SYSTEMS: dict[str, type[System]] = {
     'consensual': Consensual,
     'consensual Pydantic': ConsensualPydantic,
+    'consensual Any': ConsensualAny,
+    'consensual webhook': ConsensualWebhook,
     'PostgreSQL': PostgreSQL,
     'PostgreSQL quorum': PostgreSQLQuorum,
     'Redis': Redis,

@@ -10,9 +10,10 @@ import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, AsyncExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, make_dataclass
 from itertools import count
 from math import inf
+from pkgutil import resolve_name
 
 from benchmarks.workers import cost_meters
 
@@ -39,6 +40,12 @@ class State:
     def add(self, amount: int) -> int:
         self.total += amount
         return self.total
+
+
+def add_orders(base: type[State]) -> type[State]:
+    """Return a subclass with a queue of models. Only one load has it, because it needs Pydantic."""
+    queue = Queue[resolve_name('benchmarks.workers.queue_items:OpenOrder')]
+    return make_dataclass('State', [('orders', queue, field(default_factory=queue))], bases=(base,))
 
 
 @dataclass
@@ -79,6 +86,25 @@ class Loads:
 
     async def result(self) -> None:
         await self._measure_jobs(keep=600.0)
+
+    async def model(self) -> None:
+        """Add jobs by `put_many` and finish them by `work`, in batches of one for each caller."""
+        orders = self.state.orders
+        items = [resolve_name('benchmarks.workers.queue_items:OPEN_ORDER')] * self.callers
+        handled = asyncio.Queue[object]()
+
+        async def run_batch() -> None:
+            await orders.put_many(items)
+            for _ in items:
+                await handled.get()
+
+        async with asyncio.TaskGroup() as group:
+            worker = group.create_task(orders.work(handled.put, self.callers, ttl=1000))
+            await run_batch()
+            with self.meter:
+                for _ in range(self.times // self.callers):
+                    await run_batch()
+            worker.cancel()
 
     async def _measure_calls(self, call: Callable[[int], Awaitable[object]]) -> None:
         await self._repeat(call, self.callers + 3)
@@ -135,11 +161,12 @@ def reporting(meter: str, leader: Cluster, times: int) -> Iterator[None]:
 async def main(meter: str, operation: str, callers: int, times: int) -> None:
     urls = sorted(f'http://127.0.0.1:{free_port()}' for _ in range(3))
     options = {'data': None, 'verify_every': inf, 'heartbeat': 1, 'timeout': 100}
-    clusters = [Cluster(url, peers=urls, state=State(), **options) for url in urls]
+    state_type = add_orders(State) if operation == 'model' else State
+    clusters = [Cluster(url, peers=urls, state=state_type(), **options) for url in urls]
     async with AsyncExitStack() as stack:
         await asyncio.gather(*map(stack.enter_async_context, clusters))
         client = await stack.enter_async_context(Client(urls, timeout=100))
-        state = client.object(State)
+        state = client.object(state_type)
         await state.add(1)
         await state.jobs.put(ITEM)
         await asyncio.sleep(SETTLING_TIME)

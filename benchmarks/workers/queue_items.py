@@ -1,8 +1,9 @@
-"""The Pydantic item of the benchmark `queue`: an order with seven fields and three lines."""
+"""The Pydantic items of the benchmarks `queue` and `cost`: orders with three lines."""
 
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
+from typing import Any
 from uuid import UUID
 
 from pydantic import BaseModel
@@ -29,11 +30,20 @@ class Order(BaseModel):
     note: str | None = None
 
 
-EXAMPLE = Order(
+class OpenOrder(Order):
+    metadata: dict[str, Any]
+
+
+ORDER = Order(
     id=UUID(int=7),
     customer='customer-1234',
     created=datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC),
     status=Status.NEW,
     lines=[Line(sku=f'sku-{n}', quantity=n, price=Decimal('9.90')) for n in (1, 2, 3)],
     weight=1.5,
+)
+
+# As from a web request: Pydantic gives a parsed date its own class of time zone.
+OPEN_ORDER = OpenOrder.model_validate(
+    ORDER.model_dump(mode='json') | {'metadata': {'source': 'web', 'attempt': 1}}
 )

@@ -19,8 +19,11 @@ def test_queue_benchmark_measures_both_forms(tmp_path: Path, capsys) -> None:
 
 
 @pytest.mark.long
-def test_queue_benchmark_measures_whole_jobs_with_a_pydantic_item(tmp_path: Path, capsys) -> None:
-    options = ['--systems', 'consensual Pydantic', '--runs=1', '--seconds=0.01', '--workers=2']
+@pytest.mark.parametrize('item', ['Pydantic', 'Any', 'webhook'])
+def test_queue_benchmark_measures_whole_jobs_with_an_item(
+    item: str, tmp_path: Path, capsys
+) -> None:
+    options = ['--systems', f'consensual {item}', '--runs=1', '--seconds=0.01', '--workers=2']
     assert queue.main([*options, '--directory', str(tmp_path)]) == 0
-    rows = re.findall(r'consensual Pydantic, (.+) \| [0-9]', capsys.readouterr().out)
+    rows = re.findall(rf'consensual {item}, (.+) \| [0-9]', capsys.readouterr().out)
     assert rows == ['work', 'work, put_many']
