@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft import MessageKind, Node
+from consensual.raft import RELEASE, MessageKind, Node
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import OutcomeUnknown, SessionLost
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, Deliver, NodeCluster, answer, cut
@@ -78,6 +78,40 @@ async def test_overtaken_command_and_a_later_one_are_applied_once(padding: int) 
         await send_all_again(cluster)
         assert (await lost, len(await large), await later) == (3, RESULT_LIMIT + 1, 2)
         assert await entries_of(cluster) == [['first', 'lost', text]] * 3
+
+
+async def execute_in_bulk(node: Node, action: str, parameters: Any) -> Any:
+    [outcome] = [each async for each in node.execute_many([(action, parameters)])]
+    return outcome.result()
+
+
+@pytest.mark.parametrize('execute', [Node.execute, execute_in_bulk])
+@pytest.mark.parametrize('release', [2, RELEASE])
+async def test_command_that_its_stopping_node_has_marked_as_finished_is_applied_once(
+    execute: Any, release: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node closes its session, but goes on sending its commands until the leader replies."""
+
+    async def reply_late(deliver: Deliver) -> Any:
+        reply = await deliver()
+        await asyncio.sleep(HEARTBEAT)
+        return reply
+
+    monkeypatch.setattr('consensual.raft.node.describe', lambda *_: Program(release=release))
+    async with NodeCluster('abc', processors=PROCESSORS) as cluster:
+        node, other = cluster.followers
+        await execute(node, 'read', 0)  # opens the session
+        lost = await accept_and_lose(cluster, node, execute(node, 'add', 'lost'))
+        await execute(node, 'read', 5000)
+        cluster.network.add(reply_late, kinds=PROPOSE)
+        stopping = asyncio.ensure_future(node.stop())
+        await asyncio.sleep(HEARTBEAT / 10)
+        cluster.network.heal()
+        await send_all_again(cluster)
+        assert {await execute(node, 'add', 'next'), await lost} == {2, 3}
+        await stopping
+        await other.ensure_linearizable()
+        assert sorted(cluster.ledgers[cluster.name_of(other)].entries) == ['first', 'lost', 'next']
 
 
 @pytest.mark.more
