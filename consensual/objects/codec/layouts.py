@@ -42,6 +42,7 @@ from consensual.objects.codec.forms import ENCODING_ERRORS, Form, Misfit, encode
 from consensual.objects.codec.inspection import seal
 from consensual.objects.codec.marks import may_have_nan
 from consensual.objects.codec.models import stored_model_of, stores_only_fields
+from consensual.objects.codec.plain import has_standard_class
 from consensual.objects.codec.records import DictRecord, Record
 from consensual.objects.codec.rules import Rules
 from consensual.objects.codec.scalars import Choice, Leaf
@@ -81,6 +82,8 @@ class LayoutReader:
 
     def is_final(self, text: bytes, rules: Rules) -> bool:
         """Return True if the JSON is certainly valid and needs no rewriting. Builds no value."""
+        # The forms refuse a very deep `Any` value that a layout takes. No such value gets here: the
+        # JSON was written by the forms, or is a call within `parameters.DEPTH_LIMIT`.
         return self._layout.is_conclusive and self._try_decoder(text, rules) is not UNSET
 
     def _try_decoder(self, text: bytes, rules: Rules) -> Any:
@@ -291,6 +294,8 @@ def _has_simple_keys(form: Mapping) -> bool:
 
 def _is_passive(form: Form) -> bool:
     """Return whether a model or record is just its fields, without user code or marks."""
-    if form.runs_code or form.marks_fields or isabstract(form.cls):
+    if isinstance(form, Record) and any(each.default_runs_code for each in form.fields.values()):
+        return False  # `marks_fields` would run that code, which the forms do not for reading
+    if form.runs_code or form.marks_fields or isabstract(form.cls) or not has_standard_class(form):
         return False
     return has_only_fields(form) if isinstance(form, Record) else stores_only_fields(form.cls)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum, IntFlag
+from functools import wraps
 from http import HTTPStatus
 from math import inf
 from pathlib import Path
@@ -14,7 +15,7 @@ from typing import Annotated, Any, Literal, NamedTuple, Self
 from uuid import UUID
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, StructMeta
 from pydantic import (
     AwareDatetime,
     BaseModel,
@@ -245,6 +246,101 @@ class WithNew(BaseModel):
 
 
 BASES = [BaseModel, Decorated, WithPrivate, WithExtra, WithEnumValues, WithSlot, WithNew]
+
+
+class Delegating(BaseModel):
+    """Looks like a dataclass to msgspec 0.21, which looks for the fields on the instance."""
+
+    flat: Flat
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.flat, name)
+
+
+class Watched(BaseModel):
+    def __getattribute__(self, name: str) -> Any:
+        if name == '__setstate__':
+            user_calls.append(name)
+        return super().__getattribute__(name)
+
+
+class Wrapping(BaseModel):
+    @wraps(BaseModel.__setstate__)
+    def __setstate__(self, state: dict[Any, Any]) -> None:
+        user_calls.append('__setstate__')
+        super().__setstate__(state)
+
+
+@dataclass(init=False)
+class Lazy:
+    count: int
+
+    def __getattr__(self, name: str) -> int:
+        if name != 'count':
+            raise AttributeError(name)
+        user_calls.append(name)
+        return 1
+
+
+class Kinded(Struct):
+    kind: str
+
+
+class Hiding(Kinded):
+    kind = 'hides the slot'
+
+
+class Noting(StructMeta):
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+        user_calls.append('__call__')
+        return super().__call__(*arguments, **keywords)
+
+
+class Noted(Struct, metaclass=Noting):
+    count: int
+
+
+class NotedWithModel(Noted):
+    model: RootModel[int]
+
+
+@dataclass(frozen=True)
+class Secret:
+    keys: list[str] = field(repr=False)
+
+
+class Guarded(BaseModel):
+    """Has an odd default with the same `repr` as every valid value."""
+
+    secret: Secret = Secret(())  # type: ignore[arg-type]
+
+
+class Reserved(BaseModel):
+    model__extra: int = 0
+
+
+class Relabelled(Enum):
+    """Has two members that are written alike."""
+
+    FIRST = 'a'
+    SECOND = 'A'
+
+
+Relabelled.SECOND._value_ = 'a'
+
+
+UNUSUAL_CLASSES: list[Case] = [
+    (Delegating, [Delegating(flat=Flat(0.5, 'a'))]),
+    (Watched, [Watched()]),
+    (Wrapping, [Wrapping()]),
+    (Lazy, [Lazy()]),
+    (Hiding, [Hiding('a')]),
+    (NotedWithModel, [NotedWithModel(1, RootModel[int](1))]),
+    (Guarded, [Guarded(secret=Secret(['a']))]),
+    (Reserved, [Reserved()]),
+    (dict[Relabelled, int], [dict.fromkeys(Relabelled, 1)]),
+]
+"""Values that look plain, but that msgspec and the forms treat differently."""
 
 
 def in_model(case: Case, base: type[BaseModel] = BaseModel) -> Case:
