@@ -22,11 +22,12 @@ from consensual.raft.core.state import State
 from consensual.raft.errors import InvariantViolated
 
 HOUSEKEEPING = frozenset(
-    {'expire', '@consensual.run_due', '@acknowledge', '@programs.announce', '@quota', '@retention'}
+    {'@consensual.run_due', '@acknowledge', '@programs.announce', '@quota', '@retention'}
 )
 """The commands that nodes send by themselves, and send again in any history that needs them.
 
-Even an idle cluster commits some of them, above all after a start.
+Even an idle cluster commits some of them, above all after a start. Names that begin with '@' are
+the library's, unlike `expire`; see `_is_housekeeping`.
 """
 
 
@@ -42,20 +43,22 @@ def must_leave(state: State, request: AppendEntries | InstallSnapshot) -> bool:
     if first is None:
         return False
     return first <= state.snapshot_index or any(
-        _is_from_caller(entry.payload) for entry in state.log.entries(first, state.log.last_index)
+        _is_from_caller(state, entry.payload)
+        for entry in state.log.entries(first, state.log.last_index)
     )
 
 
-def _is_from_caller(payload: Payload) -> bool:
+def _is_from_caller(state: State, payload: Payload) -> bool:
     """Return whether an entry holds a command that a caller may have seen acknowledged."""
     if type(payload) is not Command or is_marker(payload):
         return False
-    return any(
-        # A user's command may be named `expire`, too. The leader's has no parameters.
-        command.action not in HOUSEKEEPING
-        or (command.action == 'expire' and command.parameters != 'null')
-        for command in command_batches.unpack(payload)
-    )
+    return not all(_is_housekeeping(state, command) for command in command_batches.unpack(payload))
+
+
+def _is_housekeeping(state: State, command: Command) -> bool:
+    if command.action == 'expire':  # a leader sends it only to such a machine, without parameters
+        return state.settings.is_expiring and command.parameters == 'null'
+    return command.action in HOUSEKEEPING
 
 
 def _find_conflict(state: State, request: AppendEntries | InstallSnapshot) -> int | None:
@@ -108,7 +111,7 @@ def _origin(payload: Payload) -> object:
     if type(payload) is not Command:
         return type(payload)
     if is_marker(payload):  # a leader's first entry usually records its own downtime
-        return payload.parameters if payload.action == DOWNTIME else payload.action
+        return float(payload.parameters) if payload.action == DOWNTIME else payload.action
     return payload.session, payload.sequence
 
 
@@ -137,7 +140,8 @@ def fail_before_overwrite(state: State, leader: str, index: int) -> NoReturn:
     """
     state.conflict = (
         f'{leader} would overwrite entry {index}, although all entries up to {state.commit_index} '
-        'are committed: some member has probably lost the end of its log. No write of a caller '
-        f'is affected, so keep the files of all nodes, and restart the process of {state.id}'
+        'are committed: some member has probably lost the end of its log. On this node, no write '
+        'of a caller is affected. Keep the files of all nodes, and restart the process of '
+        f'{state.id}'
     )
     raise InvariantViolated(state.conflict)

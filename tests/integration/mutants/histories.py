@@ -123,9 +123,22 @@ CONTRADICTED = (
     ),
     _tested(
         'leaves_over_housekeeping',
-        Edit(HISTORIES, 'command.action not in HOUSEKEEPING', 'True'),
+        Edit(HISTORIES, 'return command.action in HOUSEKEEPING', 'return False'),
         STAYS,
         'test_commands_that_nodes_send_by_themselves_are_not_at_stake',
+    ),
+    _tested(
+        'takes_a_users_expire_for_housekeeping',
+        Edit(HISTORIES, 'state.settings.is_expiring and ', ''),
+        KEEPS,
+        'test_command_named_expire_is_at_stake_unless_leaders_send_it',
+        NODE_TESTS,
+    ),
+    _tested(
+        'leaves_over_a_reformatted_downtime',
+        Edit(HISTORIES, 'float(payload.parameters)', 'payload.parameters'),
+        STAYS,
+        'test_downtime_that_a_storage_has_reformatted_is_the_same_entry',
     ),
     _tested(
         'leaves_over_reformatted_parameters',

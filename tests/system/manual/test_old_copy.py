@@ -68,6 +68,8 @@ async def part_histories(cluster: ProcessCluster, old_copy: Path) -> None:
         await leader.kill()
         await leader.start()
         leader = await cluster.leader([b, c])
+    # Until both b and c have stored an entry of that term, a could still win an election.
+    await cluster.client.ask_one(leader.url, 'POST', '/put', {'key': 'new', 'value': 1}, timeout=60)
     a.signal(signal.SIGCONT)
 
 

@@ -20,7 +20,7 @@ from consensual.raft.errors import InvariantViolated
 from consensual.raft.interfaces import EXPIRE
 from tests.support.core import Core, follower_core, settled_leader
 from tests.support.core_snapshots import SnapshotCore, pieces_of, snapshot_of, stored_with
-from tests.support.core_values import append_entries, command, log_of, stored
+from tests.support.core_values import SETTINGS, append_entries, command, log_of, stored
 
 LEFT = Refused(Reason.DETACHED)
 
@@ -38,9 +38,12 @@ def write(sequence: int, term: int = 2) -> Entry:
 
 
 def holding(entries: Sequence[Entry], *, commit: int) -> Core:
-    """Return a follower in term 2 that has these entries after the first configuration."""
+    """Return a follower in term 2 that has these entries after the first configuration.
+
+    Its state machine implements `Expiring`.
+    """
     disk = replace(stored('a', term=2), entries=[*log_of([1]), *entries])
-    return Core('a', disk, commit_index=commit)
+    return Core('a', disk, settings=replace(SETTINGS, is_expiring=True), commit_index=commit)
 
 
 def compacted(entries: Sequence[Entry] = ()) -> SnapshotCore:
@@ -218,6 +221,14 @@ def test_copy_with_rounded_times_and_reformatted_parameters_is_the_same_entry() 
     copies = [replace(downtime(1.5), time=0.12), Entry(2, 0.2, Command(1, 1, 0, 'act', '[1, 2]'))]
     core = holding(own, commit=3)
     core.ask(append_entries(term=2, prev=(1, 1), entries=copies))
+    assert (core.role, core.entries[1:]) == ('follower', own)
+
+
+def test_downtime_that_a_storage_has_reformatted_is_the_same_entry() -> None:
+    """A column of the type JSON in SQLite returns 2 for the text '2.0'."""
+    own = [downtime(2), write(1)]
+    core = holding(own, commit=3)
+    core.ask(append_entries(term=2, prev=(1, 1), entries=[downtime(2.0), write(1)]))
     assert (core.role, core.entries[1:]) == ('follower', own)
 
 

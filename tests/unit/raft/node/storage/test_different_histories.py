@@ -1,25 +1,53 @@
 """What an application sees if a member with an old copy of its storage elects a leader."""
 
 import asyncio
+from typing import Any
 
 import pytest
 
+from consensual.raft import Node
 from consensual.raft.errors import InvariantViolated
 from tests.support.cluster import ELECTION_TIMEOUT, NodeCluster, url_of
+from tests.support.ledger import Ledger
 from tests.support.marks import in_virtual_time
 from tests.support.storages import FaultyStorage
 
 pytestmark = in_virtual_time
 
 
-async def part_histories(cluster: NodeCluster, *writes: str) -> None:
+class OwnExpire(Ledger):
+    """Has a command that is named like the one which leaders send."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.processors['expire'] = self.add
+
+
+class LeadersExpire(OwnExpire):
+    """Implements `Expiring`, so that command is the one which leaders send."""
+
+    next_expiry = None
+
+
+class ClusterOf(NodeCluster):
+    """Gives each node a new state machine of one class."""
+
+    def __init__(self, machine: type[Ledger]) -> None:
+        super().__init__()
+        self.machine = machine
+
+    def make(self, name: str, **options: Any) -> Node:
+        return super().make(name, state_machine=self.machine(), **options)
+
+
+async def part_histories(cluster: NodeCluster, *writes: str | None, action: str = 'add') -> None:
     """Let a and b commit what c misses. Then b goes back in time, and b and c elect without a."""
     await cluster['a'].execute('add', 'shared')
     await cluster.until_equal()
     old = cluster.storages['b'].copy_after_crash()
     cluster.crash('c')
     for write in writes:
-        await cluster['a'].execute('add', write)
+        await cluster['a'].execute(action, write)
     if not writes:
         await cluster['a'].operations.transfer_leadership(url_of('b'))
     await cluster.until_equal('ab')
@@ -49,6 +77,19 @@ async def test_node_that_left_can_continue_alone_with_its_writes() -> None:
         await node.operations.solo()
 
         assert await node.query('entries', None) == ['shared', 'only on a']
+
+
+@pytest.mark.parametrize(
+    ('machine', 'failure'),
+    [(OwnExpire, 'has left its cluster'), (LeadersExpire, 'would overwrite')],
+)
+async def test_command_named_expire_is_at_stake_unless_leaders_send_it(
+    machine: type[Ledger], failure: str
+) -> None:
+    async with ClusterOf(machine) as cluster:
+        await part_histories(cluster, None, action='expire')
+        await meet_leader(cluster)
+        assert failure in str(cluster['a'].status.failure)
 
 
 async def test_both_sides_advise_to_keep_all_files() -> None:
