@@ -129,7 +129,7 @@ CONTRADICTED = (
     ),
     _tested(
         'takes_a_users_expire_for_housekeeping',
-        Edit(HISTORIES, 'state.settings.is_expiring and ', ''),
+        Edit(HISTORIES, 'state.settings.is_expiring', 'True'),
         KEEPS,
         'test_command_named_expire_is_at_stake_unless_leaders_send_it',
         NODE_TESTS,
