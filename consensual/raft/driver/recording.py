@@ -3,8 +3,8 @@
 See `consensual.testing.TraceRecorder` for a recorder that writes them to a file.
 """
 
-from random import Random
-from typing import Protocol
+import _random
+from typing import Protocol, Self
 
 from msgspec import Struct
 
@@ -13,6 +13,19 @@ from consensual.raft.core.effects import Effects, Stored
 from consensual.raft.core.events import Event
 from consensual.raft.core.raft import Raft
 from consensual.raft.core.state import Settings, State
+
+
+class _SeededRandom(_random.Random):
+    """Draws the numbers of `random.Random`, but a test's mock of that cannot fix an incarnation.
+
+    Unlike its base class, it can be copied, which the replay of a trace needs.
+    """
+
+    def __reduce__(self) -> tuple[type[Self], tuple[int], tuple[int, ...]]:
+        return type(self), (0,), self.getstate()
+
+    def __setstate__(self, state: tuple[int, ...]) -> None:
+        self.setstate(state)
 
 
 class InitialState(Struct, frozen=True):
@@ -36,7 +49,7 @@ class InitialState(Struct, frozen=True):
         return Raft(
             self.address,
             settings=self.settings,
-            random=Random(self.seed),  # noqa: S311 - not used for secrets
+            random=_SeededRandom(self.seed),
             stored=self.stored,
             now=self.now,
         )
