@@ -109,6 +109,28 @@ class Forgets(Account):
         self.note = ''
 
 
+class ForgetsSilently(Forgets):
+    """No result shows that the bonus is paid again after a restore."""
+
+    @command
+    def welcome(self) -> None:
+        if not (self.note if self.errs() else self.balance):
+            self.balance += 10
+        self.note = 'welcomed' if self.errs() else ''
+
+
+class ForgetsForAQuery(Forgets):
+    """No command reads the note."""
+
+    @command
+    def sign(self) -> None:
+        self.note = 'signed' if self.errs() else ''
+
+    @query
+    def signature(self) -> str:
+        return self.note
+
+
 class ChecksLate(Account):
     def prepare(self, amount):
         if self.balance + amount < 0:
@@ -157,7 +179,10 @@ def _make_bank(account):
     return bank
 
 
-BANKS = {account: _make_bank(account) for account in (Account, *Account.__subclasses__())}
+BANKS = {
+    account: _make_bank(account)
+    for account in (Account, *Account.__subclasses__(), *Forgets.__subclasses__())
+}
 
 
 # Callers. If `errs` is true, they make their mistake.

@@ -87,6 +87,11 @@ def check_a_call(account, name, arguments, cell):
     check_commands(cell.class_of(account), calls, changes=cell.changes)
 
 
+def ask_after_a_restart(cell):
+    calls = [(f'{cell.prefix}plant', cell.when), f'{cell.prefix}sign', f'{cell.prefix}signature']
+    check_commands(cell.class_of(mistakes.ForgetsForAQuery), calls, changes=cell.changes)
+
+
 def lose_a_reply(simulation):
     """Return a follower whose next command is applied, but times out."""
     Isolate('n2', 0.55, 'in').inject(simulation)
@@ -265,6 +270,11 @@ TABLE = {
             partial(make_a_call, mistakes.Forgets, name='greet', arguments=()),
             'restored_is_what_was_taken',
         ),
+        'snapshot without a result': (
+            partial(make_a_call, mistakes.ForgetsSilently, name='welcome', arguments=()),
+            'restored_is_what_was_taken.* the same commands lead to the state',
+        ),
+        'snapshot for a query': (ask_after_a_restart, r'`snapshot\(\)`, it must return all data'),
     },
     'A command changes the object, and then raises': {'half a change': (overdraw, HISTORY)},
     'A command without an id is retried': {
