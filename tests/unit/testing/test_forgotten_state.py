@@ -5,8 +5,10 @@ import sqlite3
 from base64 import b64decode, b64encode
 from contextlib import closing
 from itertools import count
+from textwrap import wrap
 from typing import Any
 from weakref import finalize
+from zlib import crc32
 
 import pytest
 
@@ -74,6 +76,19 @@ def test_forgotten_field_is_found_although_no_result_shows_it(
     ]
 
 
+class ForgetsBesideALongText(ForgetsWhoHasPaid):
+    def snapshot(self) -> Any:
+        return {'title': 'The annual dinner of the club', 'paid': super().snapshot()}
+
+    def restore(self, value: Any) -> None:
+        super().restore(value['paid'])
+
+
+def test_long_text_that_is_equal_does_not_hide_a_forgotten_field() -> None:
+    (report,) = settle_after_two_commands(ForgetsBesideALongText)
+    assert 'does snapshot() return the whole state?' in report
+
+
 class Pickle(Desk):
     """A pickle refers back to a string only if it is the same object, as before a restore."""
 
@@ -85,6 +100,35 @@ class Pickle(Desk):
 
     def restore(self, value: Any) -> None:
         self.value = pickle.loads(b64decode(value))  # noqa: S301
+
+
+class PickleAsNumbers(Pickle):
+    def snapshot(self) -> Any:
+        return [*b64decode(super().snapshot())]
+
+    def restore(self, value: Any) -> None:
+        super().restore(b64encode(bytes(value)))
+
+
+class PickleInLines(Pickle):
+    def snapshot(self) -> Any:
+        return wrap(super().snapshot(), 20)
+
+    def restore(self, value: Any) -> None:
+        super().restore(''.join(value))
+
+
+class WithChecksum(Desk):
+    def snapshot(self) -> Any:
+        data = super().snapshot()
+        return {'data': data, 'checksum': crc32(repr(data).encode())}
+
+    def restore(self, value: Any) -> None:
+        super().restore(value['data'])
+
+
+class PickleWithChecksum(WithChecksum, Pickle):
+    pass
 
 
 class Database(Desk):
@@ -128,6 +172,18 @@ class JoinedSet(UnsortedSet):
         self.value = {*map(int, value)}
 
 
+class UnsortedSetWithChecksum(WithChecksum, UnsortedSet):
+    pass
+
+
+class SetAsKey(JoinedSet):
+    def snapshot(self) -> Any:
+        return {super().snapshot(): 'team'}
+
+    def restore(self, value: Any) -> None:
+        super().restore(*value)
+
+
 class Cache(Desk):
     def add(self, name: str) -> None:
         if name not in self.unstored:
@@ -148,7 +204,12 @@ class CallsSinceTheStart(Desk):
 
 
 @pytest.mark.parametrize(
-    'machine', [Desk, Pickle, Database, UnsortedSet, JoinedSet, Cache, CallsSinceTheStart]
+    'machine',
+    [
+        *(Desk, Database, Cache, CallsSinceTheStart),
+        *(Pickle, PickleAsNumbers, PickleInLines, PickleWithChecksum),
+        *(UnsortedSet, JoinedSet, UnsortedSetWithChecksum, SetAsKey),
+    ],
 )
 def test_snapshot_that_loses_nothing_is_not_blamed(machine: type) -> None:
     assert settle_after_two_commands(machine) == []
