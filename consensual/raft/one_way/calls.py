@@ -10,13 +10,13 @@ import asyncio
 from contextlib import suppress
 from functools import lru_cache, partial
 from math import ceil, inf
-from secrets import token_hex
 from typing import Any
 from weakref import WeakValueDictionary
 
 from yarl import URL
 
 from consensual._host.logs import escape, shorten
+from consensual._host.randomness import token_hex
 from consensual.raft.errors import InvalidAddress, InvalidMessage, ReceiverUnavailable
 from consensual.raft.interfaces import Endpoint, MessageKind
 from consensual.raft.one_way import packets

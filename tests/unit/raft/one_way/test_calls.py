@@ -26,6 +26,14 @@ async def test_megabyte_arrives_within_a_second_at_five_per_cent_loss(seed):
         assert sum(map(len, a.written)) < 1.2e6
 
 
+async def test_each_call_gets_its_own_reply_although_random_is_mocked(monkeypatch):
+    monkeypatch.setattr('random.SystemRandom.randbytes', lambda _, size: bytes(size))
+    async with Network() as network:
+        a, _ = await network.add(A), await network.add(B)
+        calls = asyncio.gather(a.call(B, number=1), a.call(B, number=2))
+        assert await asyncio.wait_for(calls, 1) == [{'number': 1}, {'number': 2}]
+
+
 async def test_slow_link_gets_no_copies_of_pieces():
     async with Network() as network:
         a, _ = await network.add(A), await network.add(B)
