@@ -1,6 +1,9 @@
 """An object or a snapshot is refused only for a fact about the state, and never for its code."""
 
+import builtins
 import logging
+import sys
+import tracemalloc
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, ClassVar, Optional
@@ -10,7 +13,9 @@ import pytest
 
 from consensual.objects import command, query
 from consensual.objects.machine import ObjectMachine
+from tests.support.objects.clusters import one_node
 from tests.support.objects.machines import apply, started
+from tests.support.work import count_calls
 
 PAPERS = ['white', 'black']
 messages = count(1)
@@ -85,17 +90,28 @@ def test_record_without_equality_in_two_places_has_no_snapshot() -> None:
         machine.snapshot()
 
 
-def test_query_does_not_read_the_rest_of_the_state() -> None:
-    reads = []
+def measure_query(items: int) -> tuple[int, int]:
+    """Return the calls and the peak memory of a query. The memory also shows a copy made in C."""
+    machine = started(table := Table())
+    table.papers += map(str, range(items))
+    table.cards += map(Card, table.papers)
+    run = machine.queries['list_papers']
+    assert run({}) == items
+    with count_calls() as calls:
+        run({})
+    tracemalloc.start()
+    try:
+        run({})
+        return calls[0], tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
 
-    class Watched(Table):
-        def __getattribute__(self, name: str) -> Any:
-            reads.append(name)
-            return super().__getattribute__(name)
 
-    machine = started(Watched())
-    reads.clear()
-    assert (machine.queries['list_papers']({}), reads) == (0, ['papers'])
+def test_cost_of_a_query_does_not_grow_with_the_number_of_items() -> None:
+    small_calls, small_memory = measure_query(1)
+    large_calls, large_memory = measure_query(10_000)
+    assert large_calls == small_calls
+    assert large_memory < small_memory + 10_000
 
 
 @dataclass
@@ -143,3 +159,24 @@ def test_list_in_two_places_of_the_initial_state_is_refused() -> None:
     empty: list[Any] = []
     with pytest.raises(ValueError, match=r'is in Table\.papers and again in Table\.cards'):
         ObjectMachine(Table(empty, empty))
+
+
+PLACES = 'attribute', 'parameter', 'result'
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason='needs frozendict')
+@pytest.mark.parametrize('place', PLACES)
+def test_frozendict_in_the_schema_is_refused_by_name(place: str) -> None:
+    frozen = vars(builtins)['frozendict']
+    attribute, parameter, result = (frozen[str, int] if it == place else int for it in PLACES)
+
+    @dataclass
+    class Prices:
+        current: attribute = field(default_factory=attribute)
+
+        @command
+        def replace(self, prices: parameter) -> result:
+            raise NotImplementedError
+
+    with pytest.raises(TypeError, match=r'frozendict\[str, int\] cannot be replicated: .* a dict'):
+        one_node(Prices())
