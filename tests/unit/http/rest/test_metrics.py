@@ -129,3 +129,10 @@ async def test_histogram_buckets_are_cumulative_and_include_their_bound() -> Non
     assert buckets['10.0'] == 4
     assert buckets['+Inf'] == 5
     assert histogram.total == pytest.approx(100.9001)
+
+
+async def test_metrics_claim_the_text_format_that_every_scraper_accepts() -> None:
+    async with NodeCluster('a') as cluster, served(cluster['a']) as client:
+        response = await client.get('/metrics', headers={'Accept': 'text/plain;version=0.0.4'})
+        await response.read()
+    assert response.headers['Content-Type'] == 'text/plain; version=0.0.4; charset=utf-8'
