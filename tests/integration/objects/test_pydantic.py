@@ -1,5 +1,6 @@
 """Replicated objects that are written with Pydantic."""
 
+import warnings
 from decimal import Decimal
 from pathlib import Path
 
@@ -7,7 +8,7 @@ import pydantic
 import pydantic.dataclasses
 import pytest
 
-from consensual.objects import command
+from consensual.objects import command, query
 from tests.support.objects.clusters import one_node
 from tests.support.objects.machines import apply, started
 
@@ -43,3 +44,22 @@ class Offers:
 async def test_json_gets_validated_defaults_as_the_model_makes_them() -> None:
     async with one_node(Offers()) as cluster:
         assert await cluster.node.execute('show', {'offer': {}}) == repr(Offer())
+
+
+def test_check_for_resizing_reads_no_deprecated_field(caplog: pytest.LogCaptureFixture) -> None:
+    """A deprecated field is a descriptor, which warns of each read."""
+
+    class Game(pydantic.BaseModel):
+        scores: dict[str, int] = {}
+        turns: list[str] = pydantic.Field(default=[], deprecated=True)
+
+        @query
+        def score(self) -> int:
+            return self.scores.setdefault('ann', 0)
+
+    with warnings.catch_warnings(action='ignore'):
+        machine = started(Game())
+    with warnings.catch_warnings(record=True, action='always') as caught:
+        machine.queries['score']({})
+    assert caught == []
+    assert "has changed the length of 'scores'" in caplog.text

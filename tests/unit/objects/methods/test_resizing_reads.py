@@ -142,3 +142,54 @@ async def test_query_works_after_a_command_has_deleted_a_container(caplog: Log) 
         await cluster.state.forget_turns()
         assert await cluster.state.describe('ann') == 'Ann: 0'
     assert 'length' not in caplog.text
+
+
+@dataclass(slots=True)
+class Scores:
+    scores: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
+
+    @query
+    def score(self) -> int:
+        return self.scores['ann']
+
+
+async def test_container_in_a_slot_is_measured(caplog: Log) -> None:
+    async with one_node(Scores()) as cluster:
+        await cluster.state.score()
+    assert findings_in(caplog) == ["the query Scores.score has changed the length of 'scores'"]
+
+
+async def test_query_does_not_ask_a_users_object_for_its_length() -> None:
+    calls = []
+
+    @dataclass
+    class Tree:
+        def __len__(self) -> int:
+            calls.append(self)
+            return 0
+
+    @dataclass
+    class Index(Scores):
+        items: list[str] | Tree = field(default_factory=list)
+
+        @command
+        def grow(self) -> None:
+            self.items = Tree()
+
+    async with one_node(Index()) as cluster:
+        await cluster.state.grow()
+        await cluster.state.score()
+    assert calls == []
+
+
+async def test_query_does_not_recreate_a_deleted_attribute() -> None:
+    class LazyGame(Game):
+        def __getattr__(self, name: str) -> Any:
+            if name != 'turns':
+                raise AttributeError(name)
+            return vars(self).setdefault(name, [])
+
+    async with one_node(LazyGame()) as cluster:
+        await cluster.state.forget_turns()
+        await cluster.state.describe('ann')
+        assert 'turns' not in vars(cluster.state)

@@ -90,6 +90,19 @@ def test_record_without_equality_in_two_places_has_no_snapshot() -> None:
         machine.snapshot()
 
 
+def test_query_does_not_read_the_rest_of_the_state() -> None:
+    reads = []
+
+    class Watched(Table):
+        def __getattribute__(self, name: str) -> Any:
+            reads.append(name)
+            return super().__getattribute__(name)
+
+    machine = started(Watched())
+    reads.clear()
+    assert (machine.queries['list_papers']({}), reads) == (0, ['papers'])
+
+
 def measure_query(items: int) -> tuple[int, int]:
     """Return the calls and the peak memory of a query. The memory also shows a copy made in C."""
     machine = started(table := Table())
