@@ -8,18 +8,14 @@ upgrade must not make a node trust a further CA. Of a file's content, messages q
 of its blocks.
 """
 
-import os
 import re
-from codecs import BOM_UTF8
-from collections.abc import Sequence
+from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
 from consensual._host.logs import get_logger
-
-File = str | os.PathLike[str]
 
 
 class Role(NamedTuple):
@@ -41,15 +37,17 @@ AUTHORITY = Role('CERTIFICATE', 'x509', '-nokeys -cacerts')
 CERTIFICATE = Role('CERTIFICATE', 'x509', '-nokeys')
 KEY = Role('PRIVATE KEY', 'pkey', '-nocerts -nodes', '| openssl pkey -out NEW')
 
+_SKIPPED_MARK = re.compile(rb'(\A|^-----END.*\n)\xef\xbb\xbf', re.MULTILINE)
+"""A byte order mark where OpenSSL begins to read, and so skips it: first, or after a block."""
+
 _BLOCK = re.compile(
-    # OpenSSL skips a byte order mark where it begins to read: at the start, and after a block.
-    rb'(?:^|(?:(?<=-\n)|(?<=-\r\n))\xef\xbb\xbf)-----BEGIN ([A-Z0-9 ]{1,40})-----[\0-\t\v- ]*\n'
+    rb'^-----BEGIN ([A-Z0-9. ]{1,40})-----[^\n!-~]*\n'
     rb'(?:Proc-Type:.*\nDEK-Info:.*\n)?[A-Za-z0-9+/=\s]*+^-----END \1-----[^\n!-~]*$',
     re.MULTILINE,
 )
 """A PEM block that OpenSSL reads. The group is its label."""
 
-_COMMENT = re.compile(rb'^[ \t]*(?:#|;|//)(?:.*-BEGIN.*\n[A-Za-z0-9+/=\s]*|.*)', re.MULTILINE)
+_COMMENT = re.compile(rb'^[ \t]*(?:#|;|//)(?:.*-BEGIN.*[A-Za-z0-9+/=\s]*|.*)', re.MULTILINE)
 """A line that is commented out. If it begins a block, that disables the whole block."""
 
 _PKCS7 = 'PKCS#7 data, which holds no key: extract its certificates with'
@@ -80,7 +78,7 @@ _WRONG_FORMS = (
         'PEM with missing line breaks: put each BEGIN and END marker on a line of its own',
     ),
     (
-        rb'-BEGIN[^\n]{1,40}(?:CERTIFICATE|KEY)|BEGIN[^\n]{1,60}\nM[A-Za-z0-9+/]{63}',
+        rb'^[^\w\n]*-BEGIN[^\n]{1,40}(?:CERTIFICATE|KEY)|BEGIN[^\n]{1,60}\nM[A-Za-z0-9+/]{63}',
         'a PEM block that is cut off, or has stray characters: copy it again from its source',
     ),
     (rb'^M[A-Za-z0-9+/]{63}', 'base64 without BEGIN and END lines: copy the whole PEM block'),
@@ -88,9 +86,9 @@ _WRONG_FORMS = (
 """Patterns in the text that OpenSSL skips, each with its form and cure. The first match counts."""
 
 
-def explain_refusal(error: Exception, files: Sequence[tuple[File | None, Role]]) -> str:
+def explain_refusal(error: Exception, files: Mapping[Role, str]) -> str:
     """Return why OpenSSL has refused to load these files together, and what to do."""
-    contents = [(path, role, _read_again(path)) for path, role in files]
+    contents = [(path, role, _read_again(path)) for role, path in files.items()]
     known = [(path, role, data) for path, role, data in contents if data is not None]
     for path, role, data in known:
         if fault := _explain_absence(data, role):
@@ -104,11 +102,11 @@ def explain_refusal(error: Exception, files: Sequence[tuple[File | None, Role]])
     return 'the PEM data is damaged: copy it again from its source'
 
 
-def warn_of_skipped_part(path: File | None, role: Role) -> None:
+def warn_of_skipped_part(path: str, role: Role) -> None:
     """Warn if a file that OpenSSL has loaded also has a certificate in a wrong form."""
     data = _read_again(path)
     if data is not None and (form := _find_wrong_form(data, role)):
-        _warn_once(str(path), form, crc32(data))
+        _warn_once(path, form, crc32(data))
 
 
 @cache  # a node makes many contexts, so warn again only if the file has changed
@@ -121,13 +119,11 @@ def _describe_part(form: str) -> str:
     return f'has a part that OpenSSL cannot use. Correct only that part, which is {form}'
 
 
-def _read_again(path: File | None) -> bytes | None:
+def _read_again(path: str) -> bytes | None:
     """Return the content of a regular file, or else None. A pipe can be read only once."""
-    if path is None:
-        return None
-    file = Path(os.fsdecode(path))
+    file = Path(path)
     try:
-        return file.read_bytes().removeprefix(BOM_UTF8) if file.is_file() else None
+        return _SKIPPED_MARK.sub(rb'\1', file.read_bytes()) if file.is_file() else None
     except OSError:
         return None
 

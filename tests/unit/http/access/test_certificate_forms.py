@@ -7,6 +7,7 @@ import subprocess
 from base64 import b64decode, b64encode
 from codecs import BOM_UTF8
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -134,6 +135,10 @@ CORRECT = {
     'with a key': (FILES['key'] + FIRST, 1),
     'trailing spaces': (FIRST.replace(b'\n', b' \n').rstrip(), 1),
     'final Ctrl-Z': (FIRST.rstrip() + b'\x1a', 1),
+    'mark after a trailing space': (FIRST.replace(b'\n', b' \n') + BOM_UTF8 + SECOND, 2),
+    'DH parameters': (FIRST + SECOND.replace(b'CERTIFICATE', b'X9.42 DH PARAMETERS'), 1),
+    'instructions': (b'Paste all lines from -----BEGIN CERTIFICATE----- onwards:\n' + FIRST, 1),
+    'long comment': (FIRST + b'#' + b'-BEGIN' * 200_000, 1),  # backtracking would take minutes
 }
 
 
@@ -142,6 +147,35 @@ def test_file_that_loads_fully_gets_no_warning(tls: TLS, kind: str, caplog: Log)
     content, count = CORRECT[kind]
     Path('ca').write_bytes(content)
     assert (count_authorities(tls), caplog.messages) == (count, [])
+
+
+@dataclass
+class MountedSecret:
+    """A path that is not hashable, and whose `repr` shows more than the path."""
+
+    path: str
+    owner: str = 'swordfish'
+
+    def __fspath__(self) -> str:
+        return self.path
+
+
+@pytest.mark.usefixtures('tls')
+def test_any_path_object_is_named_by_its_path_in_a_refusal() -> None:
+    refusal = refusal_of(TLS(MountedSecret('cert'), MountedSecret('ca')))
+    assert '; ca contains only CERTIFICATE' in refusal
+
+
+@pytest.mark.usefixtures('tls')
+def test_any_path_object_is_named_by_its_path_in_a_warning(caplog: Log) -> None:
+    Path('ca').write_bytes(FIRST + b64encode(SECOND))
+    TLS('cert', 'key', MountedSecret('ca')).server_context()
+    assert "the TLS file 'ca' has a part" in caplog.text
+
+
+@pytest.mark.usefixtures('tls')
+def test_certificate_is_not_blamed_for_an_empty_key_path() -> None:
+    assert 'cert' not in refusal_of(TLS('cert', ''))
 
 
 PKCS12 = 'openssl pkcs12 -export -in cert -inkey key -certfile ca -passout pass: -out OLD'
