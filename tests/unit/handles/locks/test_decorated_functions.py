@@ -69,3 +69,7 @@ def test_plain_function_holds_the_lock_without_a_warning(cluster: Any, caplog: L
         return (row for row in [is_free(cluster)])
 
     assert ([*rows()], caplog.messages) == ([False], [])
+
+
+def test_function_can_be_passed_by_keyword_as_to_any_context_decorator(cluster: Any) -> None:
+    assert not cluster.lock('export')(func=is_free)(cluster)
