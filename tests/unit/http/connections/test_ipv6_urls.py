@@ -4,13 +4,14 @@ from collections.abc import Callable
 
 import pytest
 
-from consensual import Client
+from consensual import Client, Cluster
 from consensual.cli.urls import node_url
 from consensual.http import Sender
 from consensual.raft.validation import address_of
 
 READERS: dict[str, Callable[[str], object]] = {
     'node': address_of,
+    'cluster': lambda url: Cluster(url, peers=[url], data=None),
     'sender': Sender,
     'client': lambda url: Client([url]),
     'command line': node_url,
