@@ -173,6 +173,7 @@ class Mapping(Collection):
         super().__init__(annotation, dict, item, limits)
         self.key = key
         self._key_type = str if isinstance(key, Json) else key.annotation
+        self.converts_keys = self._key_type is not str
 
     @property
     def parts(self) -> Sequence[Form]:
