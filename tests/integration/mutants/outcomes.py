@@ -40,12 +40,22 @@ OUTCOMES = (
         ),
     ),
     Mutant(
-        'temporary_refusal_hides_an_unanswered_request',
+        'final_refusal_hides_an_unanswered_request',
         Edit(
             MEMBERSHIP_REQUESTS,
             '            error = self.interruption_error(error)',
             '            pass',
         ),
+        'a change that may have been made is not reported as failed (docs/design.md §2: errors)',
+        0,
+        killed_by=(
+            'tests/unit/raft/node/membership/test_waiting_changes.py',
+            'test_unknown_member_after_an_unanswered_request_leaves_the_outcome_unknown',
+        ),
+    ),
+    Mutant(
+        'temporary_refusal_hides_an_unanswered_request',
+        Edit(MEMBERSHIP_REQUESTS, 'call.interruption_error(call.conflict)', 'call.conflict'),
         'a change that may have been made is not reported as failed (docs/design.md §2: errors)',
         0,
         killed_by=(
