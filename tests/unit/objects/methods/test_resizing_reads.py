@@ -9,9 +9,11 @@ from typing import Any
 import pytest
 
 from consensual import command, direct, query, with_timeout
-from consensual.collections import Queue
+from consensual.collections import Cron, Dict, Queue
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import one_node
+from tests.support.objects.machines import started
+from tests.support.work import count_calls
 
 pytestmark = in_virtual_time
 
@@ -193,3 +195,32 @@ async def test_query_does_not_recreate_a_deleted_attribute() -> None:
         await cluster.state.forget_turns()
         await cluster.state.describe('ann')
         assert 'turns' not in vars(cluster.state)
+
+
+class Shop:
+    def __init__(self, workshops: int = 0) -> None:
+        self.stock = Dict[str, int]()
+        for number in range(workshops):
+            setattr(self, f'orders_{number}', Queue[str]())
+            setattr(self, f'schedule_{number}', Cron())
+
+    @query
+    def reserve(self, item: str) -> int:
+        return self.stock.data.setdefault(item, 0)
+
+
+async def test_items_of_a_built_in_container_are_measured(caplog: Log) -> None:
+    async with one_node(Shop()) as cluster:
+        await cluster.state.reserve('tea')
+    assert findings_in(caplog) == ["the query Shop.reserve has changed the length of 'stock.data'"]
+
+
+async def test_cost_of_a_query_does_not_grow_with_the_number_of_queues() -> None:
+    def count(workshops: int) -> int:
+        reserve = started(Shop(workshops)).queries['reserve']
+        reserve({'item': 'tea'})
+        with count_calls() as calls:
+            reserve({'item': 'tea'})
+        return calls[0]
+
+    assert count(3) == count(0)
