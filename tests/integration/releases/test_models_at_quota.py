@@ -1,4 +1,7 @@
-"""Release 9 writes models by their forms, and this release by the fast path. Sizes must agree."""
+"""Earlier releases measure models in other ways than this one. The sizes must agree.
+
+Release 9 writes models by their forms, and release 13 encodes them again to measure them.
+"""
 
 import asyncio
 from pathlib import Path
@@ -15,12 +18,14 @@ from tests.support.processes.releases import PRESENT, code_of
 
 @pytest.mark.asyncio
 @pytest.mark.long
-@pytest.mark.parametrize('releases', ['new old old', 'old new new'])
+@pytest.mark.parametrize('commit', ['3cee0f5d', '3b92fbe1'])
+@pytest.mark.parametrize('majority', ['old', 'new'])
 async def test_old_and_new_nodes_keep_equal_states_at_the_quota(
-    releases: str, tmp_path: Path
+    commit: str, majority: str, tmp_path: Path
 ) -> None:
-    codes = {'old': code_of('3cee0f5d'), 'new': PRESENT}
-    names = releases.split()
+    codes = {'old': code_of(commit), 'new': PRESENT}
+    # An old node creates the cluster, because it could not join one with a later protocol version.
+    names = 'old', 'new', majority
     urls = free_urls(len(names))
     flags = '--state-machine', f'{orders.__name__}:Shop', '--quota', '1MB'
     nodes = [
@@ -28,6 +33,8 @@ async def test_old_and_new_nodes_keep_equal_states_at_the_quota(
         for url, name in zip(urls, names, strict=True)
     ]
     async with started_cluster(nodes) as cluster, Client(urls, timeout=120) as client:
+        if majority == 'old':  # the leader is the minority
+            await cluster.client.ask('POST', '/leadership', str(urls[1]), timeout=60)
         shop = client.object(Shop)
         ids = await shop.orders.put_many([*map(make_order, range(24))])
         ids.append(await shop.orders.put(make_order(24)))
