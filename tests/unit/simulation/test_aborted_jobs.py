@@ -68,6 +68,12 @@ print(any(it.startswith(sys.argv[2]) for seed in range(1, 30) for it in run_seed
 """
 
 
+@pytest.mark.parametrize('rule', BUGS)
+def test_deliberate_bug_fits_the_source(rule):
+    name, old, _ = BUGS[rule]
+    assert (ROOT / 'consensual' / name).read_text(encoding='utf-8').count(old) == 1
+
+
 @pytest.mark.long
 @pytest.mark.parametrize('rule', BUGS)
 def test_deliberate_bug_breaks_its_rule(rule, tmp_path):
