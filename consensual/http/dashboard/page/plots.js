@@ -5,18 +5,20 @@ import { setText } from './words.js';
 const WIDTH = 240;
 const HEIGHT = 60;
 const SHORTEST = 30; // seconds that a plot shows at least
-const GAP = 10; // seconds without a point after which the curve is interrupted
+export const GAP = 10; // seconds without a point after which the curve is interrupted
 
 const byId = (id) => document.getElementById(id);
 
-export function drawPlots(points) {
-  const end = points.at(-1)?.[0] ?? 0;
+// now: the time on the clock of the node, which has also dated the points.
+export function drawPlots(recorded, now) {
+  const isCurrent = recorded.length > 0 && now - recorded.at(-1)[0] <= GAP;
+  const points = isCurrent ? recorded : [...recorded, [now, null, null]];
+  const [end, rate, latency] = points.at(-1);
   const rates = points.map(([time, rate]) => [time - end, rate]);
   const latencies = points.map(([time, , latency]) => [time - end, latency]);
   drawPlot(byId('rate-plot'), rates);
   drawPlot(byId('latency-plot'), latencies);
-  setText(byId('rate'), rates.length ? rates.at(-1)[1].toLocaleString('en', { maximumFractionDigits: 0 }) : '–');
-  const latency = latencies.at(-1)?.[1] ?? null;
+  setText(byId('rate'), rate === null ? '–' : rate.toLocaleString('en', { maximumFractionDigits: 0 }));
   setText(byId('latency'), latency === null ? '–' : `${(latency * 1000).toFixed(1)} ms`);
 }
 

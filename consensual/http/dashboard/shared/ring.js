@@ -164,7 +164,7 @@ class Disc {
     this.group.setAttribute('class', `node ${kind} ${termClass(node.term)} ${node.is_cut_off ? 'cut' : ''}`);
     const label = node.label ?? node.name;
     this.label.classList.toggle('long', label.length > 6);
-    setText(this.label, label.length > 11 ? `${label.slice(0, 10)}…` : label);
+    setText(this.label, label);
     setText(this.role, name);
     setText(this.term, node.term === null ? '' : `term ${node.term}`);
     setText(this.note, node.note ?? '');

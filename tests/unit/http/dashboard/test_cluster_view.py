@@ -116,6 +116,35 @@ async def test_page_that_is_opened_again_knows_that_a_member_is_still_dead() -> 
         ]
 
 
+@pytest.mark.more
+@pytest.mark.needs_virtual_time
+async def test_outage_has_a_time_only_if_a_page_was_open() -> None:
+    async with viewed() as (cluster, page):
+        await asyncio.sleep(2 * IDLE_TIME)  # the page is closed meanwhile
+        await cluster['c'].stop()
+        await page.until_problems(2)
+        (silent,) = (it for it in page.read()['members'] if it['role'] == 'silent')
+        assert silent['seconds_since_reply'] is None
+        await cluster['c'].start()
+        await page.until_problems(0)
+        await cluster['c'].stop()
+        await page.until_problems(2)
+        events = [it for it in page.read()['events'] if it['text'].startswith('c is')]
+        assert [(it['text'], it['is_earlier']) for it in events] == [
+            ('c is not responding.', True),
+            ('c is responding again.', False),
+            ('c is not responding.', False),
+        ]
+
+
+async def test_routine_snapshot_is_shown_on_the_member_but_is_no_event() -> None:
+    async with viewed() as (cluster, page):
+        events = page.events()
+        await cluster['b'].take_snapshot()
+        assert any(it['snapshot_index'] for it in page.read()['members'])
+        assert page.events() == events
+
+
 @pytest.mark.needs_virtual_time
 async def test_busy_member_that_misses_one_report_is_not_silent() -> None:
     async with viewed() as (cluster, page):
