@@ -78,6 +78,34 @@ OUTCOMES = (
         ),
     ),
     Mutant(
+        'stop_forgets_a_proposal',
+        Edit(
+            COMMAND_REQUESTS,
+            'if not self._may_propose_new and not call.is_proposed:',
+            "if not self._may_propose_new and not setattr(call, 'is_proposed', False):",
+        ),
+        'a command that waits to be resent may be applied, so it must not get `NodeStopped`',
+        0,
+        killed_by=(
+            'tests/unit/simulation/test_stops_under_load.py',
+            'test_call_that_got_node_stopped_is_never_applied',
+        ),
+    ),
+    Mutant(
+        'leaving_replica_waits',
+        Edit(
+            'driver/lifecycle.py',
+            'await self._leave(run)',
+            'await self._leave(run); await self._finish_commands(run)',
+        ),
+        'a replica that has left stops at once, or it would join again',
+        0,
+        killed_by=(
+            'tests/unit/raft/node/membership/test_replicas.py',
+            'test_replica_that_leaves_does_not_wait_for_its_commands',
+        ),
+    ),
+    Mutant(
         'reset_keeps_the_state',
         Edit(
             'driver/apply/machine.py',

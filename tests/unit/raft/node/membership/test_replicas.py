@@ -22,7 +22,7 @@ from consensual.raft.errors import (
     TooLarge,
     UnknownMember,
 )
-from tests.support.cluster import NodeCluster, cut, hang, names_of, url_of, urls_of
+from tests.support.cluster import HEARTBEAT, NodeCluster, cut, hang, names_of, url_of, urls_of
 from tests.support.ledger import Ledger
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)]
@@ -146,6 +146,21 @@ async def test_only_a_replica_without_a_storage_leaves_when_it_stops() -> None:
             async with node:
                 assert await node.execute('add') == count
             await cluster.until(lambda: roles(cluster['a']) == ('a', 's'), 0.2)
+
+
+async def test_replica_that_leaves_does_not_wait_for_its_commands() -> None:
+    """Meanwhile it could learn of its removal, and join again."""
+    async with NodeCluster('a') as cluster:
+        node = make_without_files(cluster, 'r', peers=urls_of('a'), voter=False)
+        await node.execute('add')
+        cluster.network.add(hang, sender='a', receiver='r')
+        call = asyncio.create_task(node.execute('add'))
+        await cluster.until(lambda: len(cluster.ledgers['a'].entries) == 2)
+        async with asyncio.timeout(HEARTBEAT * 0.9):
+            await node.stop()
+        with pytest.raises(OutcomeUnknown):
+            await call
+        await cluster.until(lambda: roles(cluster['a']) == ('a', ''), 0.2)
 
 
 @pytest.mark.parametrize('is_cut_off', [False, True])
