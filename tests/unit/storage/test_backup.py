@@ -3,6 +3,7 @@
 import os
 import stat
 import sys
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from zlib import crc32
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed, StorageFull
 from consensual.storage.backup import check_writable, read_backup, write_backup
 from consensual.storage.sqlite.files import wal_of
+from consensual.storage.sqlite.reader import open_read_only
 from consensual.storage.sqlite.writer import Database
 from tests.support.sqlite.sqlite_files import SNAPSHOT, make
 from tests.unit.storage.example_backup import BACKUP, DATA
@@ -33,6 +35,27 @@ def test_backup_is_read_as_it_was_written(tmp_path: Path) -> None:
 def test_path_of_a_backup_can_be_text(tmp_path: Path) -> None:
     path = str(tmp_path / 'backup.db')
     check_writable(path, replace=False)
+    write_backup(path, BACKUP)
+    assert read_backup(path) == BACKUP
+
+
+@pytest.mark.skipif(sys.platform != 'linux', reason='needs /proc')
+def test_backup_is_not_opened_for_writing(tmp_path: Path) -> None:
+    """A mounted bucket may refuse to read a file that is open for writing."""
+    fcntl = pytest.importorskip('fcntl')
+    path = tmp_path.resolve() / 'backup.db'
+    write_backup(path, BACKUP)
+    with closing(open_read_only(path)):
+        (link,) = [it for it in Path('/proc/self/fd').iterdir() if it.resolve() == path]
+        assert fcntl.fcntl(int(link.name), fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY
+
+
+def test_path_of_a_backup_is_not_read_as_a_uri(tmp_path: Path) -> None:
+    """Each path begins with two separators, like that of a Windows share."""
+    if sys.platform == 'win32':
+        path = rf'\\?\{tmp_path}\é %41#&.db'
+    else:
+        path = f'/{tmp_path}/é %41?mode=rw#&.db'
     write_backup(path, BACKUP)
     assert read_backup(path) == BACKUP
 

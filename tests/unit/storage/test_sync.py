@@ -3,6 +3,7 @@
 import errno
 import os
 import shutil
+import stat
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -17,7 +18,7 @@ from consensual.cli.serve.main import serve
 from consensual.cli.text_input import ConfigError
 from consensual.machines import Lock
 from consensual.raft.errors import StorageError
-from consensual.storage.backup import write_backup
+from consensual.storage.backup import read_backup, write_backup
 from consensual.storage.directory import adopt_readdressed
 from consensual.storage.sqlite.files import sync_directory, wal_of
 from consensual.storage.sqlite.reader import PREALLOCATED_WAL_SIZE, check_wal
@@ -53,6 +54,37 @@ def test_macos_gets_a_full_sync_where_the_file_system_has_one(
         patch.setattr(os, 'fsync', lambda _: calls.append('fsync'))
         sync_directory(tmp_path)
     assert calls == expected
+
+
+def fail_directory_syncs(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    def sync(descriptor: int, *_: object) -> None:
+        if stat.S_ISDIR(os.fstat(descriptor).st_mode):
+            raise OSError(getattr(errno, name), name)
+
+    monkeypatch.setattr(os, 'fsync', sync)
+    monkeypatch.setattr(fcntl, 'fcntl', sync)  # for macOS
+
+
+@pytest.mark.parametrize('name', ['EINVAL', 'EBADF', 'ENOTSUP', 'ENOSYS', 'EACCES'])
+def test_directory_that_cannot_be_synced_is_usable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    fail_directory_syncs(monkeypatch, name)
+    Cluster('memory://a', peers=['memory://a'], data=tmp_path / 'data')
+    load(tmp_path / 'node.db')
+    write_backup(tmp_path / 'backup.db', BACKUP)
+    assert read_backup(tmp_path / 'backup.db') == BACKUP
+
+
+@pytest.mark.parametrize('name', ['EIO', 'ENOSPC'])
+def test_failed_sync_of_a_directory_is_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    fail_directory_syncs(monkeypatch, name)
+    with pytest.raises(StorageError, match=name):
+        load(tmp_path / 'node.db')
+    with pytest.raises(StorageError, match=name):
+        write_backup(tmp_path / 'backup.db', BACKUP)
 
 
 Synced = dict[Path, bytes | list[str]]
