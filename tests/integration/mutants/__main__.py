@@ -11,6 +11,7 @@ from tests.integration.mutants.runner import SimulationResult, run_tests, simula
 from tests.integration.mutants.survivors import HARMLESS, OUT_OF_REACH
 
 ALL = *MUTANTS, *TESTED, *HARMLESS, *OUT_OF_REACH
+VERDICTS = {True: 'yes', False: 'no', None: 'unknown: the test is also slow without the mutant'}
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -74,7 +75,7 @@ def show_tests(mutants: Sequence[Mutant]) -> int:
     print('|---|---|---|---|')
     survivors = []
     for mutant, is_killed in run_tests(mutants):
-        columns = mutant.name, mutant.rule, mutant.killed_by[1], 'yes' if is_killed else 'no'
+        columns = mutant.name, mutant.rule, mutant.killed_by[1], VERDICTS[is_killed]
         print('|', ' | '.join(columns), '|', flush=True)
         if not is_killed:
             survivors.append(mutant.name)

@@ -3,12 +3,15 @@
 To run all of them: `python -m tests.integration.mutants`, with and without `--tests`.
 """
 
+import subprocess
+from pathlib import Path
+
 import pytest
 
 from tests.integration.mutants.__main__ import main, show, show_tests
 from tests.integration.mutants.catalogue import MUTANTS, TESTED
 from tests.integration.mutants.mutant import PACKAGE, Edit, Mutant, OutdatedMutant
-from tests.integration.mutants.runner import FOUND_AT, run_tests, simulate
+from tests.integration.mutants.runner import FOUND_AT, TEST_TIMEOUT, run_tests, simulate
 from tests.integration.mutants.survivors import HARMLESS, OUT_OF_REACH
 
 BY_TESTS = (*TESTED, *HARMLESS, *OUT_OF_REACH)
@@ -80,6 +83,27 @@ def test_mutant_that_survives_its_test_is_reported(capsys: pytest.CaptureFixture
     test = 'tests/unit/raft/core/test_log.py', 'test_terms_never_decrease_along_a_log'
     assert show_tests([Mutant('a_docstring', NOTHING, 'none', 0, killed_by=test)]) == 1
     assert '1 mutants; these survived: a_docstring' in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(('share', 'status', 'verdict'), [(0.1, 0, 'yes'), (0.9, 1, 'unknown')])
+def test_timeout_kills_a_mutant_only_if_the_test_is_quick_without_it(
+    share: float,
+    status: int,
+    verdict: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """Without the mutant, the test takes this share of the limit."""
+
+    def run(command: list[str], *, cwd: Path, timeout: float, **_: object) -> object:
+        is_mutated = NOTHING.after in (cwd / 'consensual/raft' / NOTHING.file).read_text('utf-8')
+        if is_mutated or share * TEST_TIMEOUT > timeout:
+            raise subprocess.TimeoutExpired(command, timeout)
+        return subprocess.CompletedProcess(command, 0, '', '')
+
+    monkeypatch.setattr(subprocess, 'run', run)
+    assert show_tests([Mutant('slow', NOTHING, 'none', 0, killed_by=('a.py', 'test_a'))]) == status
+    assert f'| test_a | {verdict}' in capsys.readouterr().out
 
 
 @pytest.mark.more
