@@ -17,6 +17,14 @@ jobs:
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # tests run the code of the previous release
+      # Some tests run a cluster on two versions of Python.
+      - uses: actions/setup-python@v7
+        id: other
+        if: matrix.python == '3.11'
+        with:
+          python-version: '3.15'
+      - run: python -m pip install -r requirements-tests.txt -c .ci/requirements-lock.txt
+        if: matrix.python == '3.11'
       - uses: actions/setup-python@v7
         with:
           python-version: ${{ matrix.python }}
@@ -30,6 +38,7 @@ jobs:
           PYTHON: python
       - run: ./run-tests.sh --more
         env:
+          CONSENSUAL_OTHER_PYTHON: ${{ steps.other.outputs.python-path }}
           PYTHON: python
       - run: python .ci/oldest.py
         if: matrix.python == '3.11'

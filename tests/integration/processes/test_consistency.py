@@ -42,13 +42,15 @@ ALARMS = 'was not the same on all nodes', 'differ'
 @pytest.fixture(name='other_python', scope='module')
 def find_other_python() -> str:
     """Return an interpreter in which `sum` has another result than in this one."""
-    name = os.environ.get('CONSENSUAL_OTHER_PYTHON', 'python3.14')
+    chosen = os.environ.get('CONSENSUAL_OTHER_PYTHON')
+    name = chosen or 'python3.14'
+    give_up = pytest.fail if chosen else pytest.skip  # CI must notice a broken installation
     if (path := shutil.which(name)) is None:
-        pytest.skip(f'needs {name}: install it, or set CONSENSUAL_OTHER_PYTHON to its path')
+        give_up(f'needs {name}: install it, or set CONSENSUAL_OTHER_PYTHON to its path')
     command = [path, '-c', 'import aiohttp, msgspec, yarl; print(sum([0.1] * 10))']
     found = subprocess.run(command, capture_output=True, text=True, check=False)
     if found.returncode:
-        pytest.skip(f'{path} lacks packages of requirements.txt: {found.stderr[-200:]}')
+        give_up(f'{path} lacks packages of requirements.txt: {found.stderr[-200:]}')
     if float(found.stdout) == sum([0.1] * 10):
         pytest.skip(f'`sum` has the same results in {path}: set CONSENSUAL_OTHER_PYTHON')
     return path

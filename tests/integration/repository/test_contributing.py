@@ -77,6 +77,20 @@ def test_workflow_leaves_out_of_the_first_tier_what_more_runs(name: str) -> None
     assert more == './run-tests.sh --more'
 
 
+def test_ci_has_a_second_python_for_mixed_clusters() -> None:
+    steps = load_yaml(ROOT / '.github' / 'workflows' / 'ci.yml')['jobs']['tests']['steps']
+    (more,) = (step for step in steps if step.get('run') == './run-tests.sh --more')
+    (name,) = re.findall(r'steps\.(\w+)\.outputs', more['env']['CONSENSUAL_OTHER_PYTHON'])
+    assert name in [step.get('id') for step in steps]
+
+
+@pytest.mark.parametrize('job', ['tests', 'long'])
+def test_weekly_job_installs_the_programs_before_its_tests(job: str) -> None:
+    steps = load_yaml(ROOT / '.github' / 'workflows' / 'newest.yml')['jobs'][job]['steps']
+    commands = '\n'.join(step.get('run', '') for step in steps)
+    assert commands.index('.ci/tools --all') < commands.index('./run-tests.sh')
+
+
 def test_ci_tests_the_django_backend() -> None:
     """With the Django of the lock file, its tests are skipped. This step installs a later one."""
     job = load_yaml(ROOT / '.github' / 'workflows' / 'ci.yml')['jobs']['django']
