@@ -231,3 +231,29 @@ async def test_sender_gets_urls_in_the_form_of_the_url_of_the_node(end: str) -> 
     for node, other in (nodes, nodes[::-1]):
         assert str(other.url) in map(str, node.sender.urls)
     await asyncio.gather(*(node.stop() for node in nodes))
+
+
+@pytest.mark.asyncio
+async def test_error_says_that_a_stopped_node_keeps_its_address_until_its_receiver_stops() -> None:
+    registry: dict[str, Any] = {}
+    node, receiver = make('a', registry)
+    receiver.start()
+    await node.start()
+    await node.stop()
+    later, other = make('a', registry)
+    with pytest.raises(OSError, match='stop that receiver'):
+        other.start()
+    receiver.stop()
+    other.start()
+    assert registry == {'a': later}
+
+
+@pytest.mark.asyncio
+async def test_error_says_that_nodes_cannot_share_a_sender() -> None:
+    sender = communication.Sender([], {})
+    a, b = (Node.from_url(url_of(name), sender=sender) for name in 'ab')
+    async with a, b:
+        await a.operations.solo()
+        await b.operations.solo()
+        with pytest.raises(ReceiverUnavailable, match='its own sender'):
+            await sender.send(kind=MessageKind.INQUIRE, message={}, url=a.url)
