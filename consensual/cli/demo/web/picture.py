@@ -18,7 +18,7 @@ class ShownEntry(Struct, frozen=True, array_like=True, gc=False):
 
     kind: 'command', 'no-op', 'session' (it registers a client), 'configuration', or 'check' (the
         nodes compare their results).
-    text: the parameters of a command as JSON; '' for the other kinds.
+    text: the parameters of each command as JSON, separated by commas; '' for the other kinds.
     """
 
     index: int
@@ -94,7 +94,7 @@ def _shown_entry(index: int, entry: Entry) -> ShownEntry:
         case Command(session=0):  # no client has this session: a node has added the entry
             return ShownEntry(index, entry.term, 'check', '')
         case Command() as command:
-            return ShownEntry(index, entry.term, 'command', ' '.join(split(command)[1]))
+            return ShownEntry(index, entry.term, 'command', ','.join(split(command)[1]))
         case OpenSession():
             return ShownEntry(index, entry.term, 'session', '')
     return ShownEntry(index, entry.term, 'configuration', '')

@@ -109,7 +109,7 @@ function drawCell(cell, entry, commitIndex) {
   }
   const [index, term, kind, parameters] = entry;
   const isCommand = kind === 'command';
-  const text = isCommand ? clean(JSON.parse(parameters)) : SIGNS[kind];
+  const text = isCommand ? clean(JSON.parse(`[${parameters}]`).join(' ')) : SIGNS[kind];
   const isPending = index > commitIndex;
   const classes = ['cell', termClass(term)];
   if (!isCommand) classes.push('internal');
