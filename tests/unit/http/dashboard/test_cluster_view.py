@@ -137,6 +137,23 @@ async def test_outage_has_a_time_only_if_a_page_was_open() -> None:
         ]
 
 
+async def test_election_does_not_resolve_all_problems_while_the_old_leader_is_dead() -> None:
+    async with viewed() as (cluster, page):
+        for name in 'abc':
+            cluster.network.cut_off(name)
+        await until(lambda: page.read()['problems'], pause=0.01)
+        await cluster['a'].stop()
+        cluster.network.heal()
+        await until(lambda: 'a is not responding.' in page.events(), 10, pause=0.05)
+        assert 'All problems have been resolved.' not in page.events()
+
+
+async def test_stopped_node_does_not_claim_that_the_voters_have_left() -> None:
+    async with viewed() as (cluster, page):
+        await cluster['b'].stop()
+        assert [text for text in page.events() if 'no longer' in text] == []
+
+
 async def test_routine_snapshot_is_shown_on_the_member_but_is_no_event() -> None:
     async with viewed() as (cluster, page):
         events = page.events()
