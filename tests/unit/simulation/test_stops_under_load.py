@@ -13,9 +13,8 @@ import pytest
 
 from consensual import BulkFailed, ConsensualError, NodeStopped, OutcomeUnknown
 from consensual.testing import LinkConditions, Simulation
-from tests.support.marks import seeds
 
-FAULTS = 'none', 'losses', 'transfer', 'isolation', 'no replies', 'stalled disk'
+FAULTS = 'none', 'losses', 'transfer', 'isolation', 'no replies', 'failed replies', 'stalled disk'
 
 
 class Numbers:
@@ -71,6 +70,7 @@ class Writers:
 
 
 def begin_fault(simulation, fault, nodes, stopping, random):
+    inbound = [(it.name, stopping.name) for it in nodes if it is not stopping]
     match fault:
         case 'losses':
             simulation.network.disturb(LinkConditions(drop=0.2, duplicate=0.3, delay=0.05))
@@ -79,8 +79,11 @@ def begin_fault(simulation, fault, nodes, stopping, random):
         case 'isolation':
             simulation.isolate(random.choice(nodes).name)
         case 'no replies':
-            simulation.network.cut((it.name, stopping.name) for it in nodes if it is not stopping)
+            simulation.network.cut(inbound)
             simulation.run(random.uniform(0, 1.5))
+        case 'failed replies':  # the node keeps resending commands that were already applied
+            simulation.network.cut(inbound, is_refusing=True)
+            simulation.run(random.uniform(0, 0.2))
         case 'stalled disk':
             random.choice(nodes).disk.stall(random.uniform(0, 0.3))
 
@@ -116,8 +119,7 @@ def run_history(seed):
         return writers, nodes[0].execute('list', timeout=30).result()
 
 
-@pytest.mark.parametrize('seed', seeds(quick=0, more=6, total=200))
-def test_call_that_got_node_stopped_is_never_applied(seed):
+def check_history(seed):
     writers, applied = run_history(seed)
     times = Counter(applied)
     allowed = {None: {1}, OutcomeUnknown: {0, 1}}
@@ -127,3 +129,15 @@ def test_call_that_got_node_stopped_is_never_applied(seed):
         found = [number for number in applied if number in numbers]
         assert found == numbers[: len(found)]
     assert {None, NodeStopped} <= {*writers.errors.values()}
+
+
+@pytest.mark.more
+@pytest.mark.parametrize('seed', range(4))
+def test_call_that_got_node_stopped_is_never_applied(seed):
+    check_history(seed)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize('seed', range(4, 200))
+def test_callers_are_told_the_truth_with_further_seeds(seed):
+    check_history(seed)
