@@ -85,7 +85,9 @@ async def state_of(backup: Stored) -> Any:
 
 @pytest.mark.more
 @pytest.mark.asyncio
-@pytest.mark.parametrize('kills', [2, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    'kills', [2, *(pytest.param(it, marks=pytest.mark.long) for it in (20, 25, 30, 35))]
+)
 async def test_commands_in_batches_are_applied_once_although_leaders_are_killed(
     tmp_path: Path, kills: int
 ) -> None:

@@ -110,7 +110,9 @@ async def running_job(
     resource.check()
 
 
-@pytest.mark.parametrize('kills', [1, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    'kills', [1, *(pytest.param(it, marks=pytest.mark.long) for it in (20, 25, 30, 35))]
+)
 async def test_job_continues_elsewhere_when_its_process_is_killed(
     kills: int, tmp_path: Path
 ) -> None:
