@@ -41,7 +41,7 @@ async def bad_gateway(*_: object) -> web.StreamResponse:
 
 @asynccontextmanager
 async def dashboard(
-    browser: Chrome, *names: str, token: str | None = None
+    browser: Chrome, *names: str, token: str | None = None, machine: type[Any] = KeyValueStore
 ) -> AsyncIterator[tuple[list[Node], Proxy]]:
     """Open the page of the first node. The nodes talk in memory, so their names are only labels."""
     network: dict[URL, Any] = {}
@@ -49,7 +49,7 @@ async def dashboard(
     async with AsyncExitStack() as stack:
         for url in (URL(f'memory://{name}') for name in names):
             sender = communication.Sender([url], network)
-            node = Node.from_url(url, sender=sender, state_machine=KeyValueStore())
+            node = Node.from_url(url, sender=sender, state_machine=machine())
             nodes.append(await stack.enter_async_context(node))
             communication.Receiver(node, network).start()
         assert await nodes[0].solo() is None
