@@ -1,6 +1,7 @@
 """In `./run-tests.sh --long`, cases take turns, and failures are shown at once and repeatable."""
 
 import re
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -20,7 +21,11 @@ def test_many(seed, kind): pass
 @pytest.mark.parametrize('seed', range(3))
 def test_few(seed): pass
 
-@pytest.mark.parametrize('seed', range(2))
+@pytest.mark.long
+@pytest.mark.parametrize('store', ['consensual', 'etcd'])
+def test_pair(store): pass
+
+@pytest.mark.parametrize('seed', range(3))
 def test_short(seed): pass
 """
 OUTCOMES = """
@@ -65,14 +70,23 @@ def run_cases(folder: Path, *arguments: str) -> list[str]:
 def test_each_turn_runs_every_function_and_consecutive_turns_run_every_case(tmp_path):
     turns = [run_cases(tmp_path, f'--turn={turn}') for turn in range(2974, 2974 + TURNS)]
     for cases in turns:
-        assert [case.partition('[')[0] for case in cases] == [*10 * ['many'], 'few', *2 * ['short']]
+        counts = Counter(case.partition('[')[0] for case in cases)
+        assert counts == {'many': 10, 'few': 1, 'pair': 2, 'short': 3}
         assert {case[-2] for case in cases[:10]} == {'a', 'b'}
     assert {case for cases in turns for case in cases} == set(run_cases(tmp_path))
 
 
-@pytest.mark.parametrize('turn', [0, 1])
-def test_named_case_runs_in_any_turn(turn, tmp_path):
-    assert run_cases(tmp_path, f'--turn={turn}', 'test_it.py::test_many[7-a]') == ['many[7-a]']
+@pytest.mark.parametrize(
+    'selection',
+    [
+        ['test_it.py::test_many[17-a]', 'test_it.py::test_many[17-b]'],
+        ['-k', 'test_many[17-'],
+        ['--last-failed'],
+    ],
+)
+def test_all_named_cases_run_in_any_turn(selection, tmp_path):
+    run_pytest(tmp_path, CASES.replace('kind): pass', 'kind): assert seed != 17'))
+    assert run_cases(tmp_path, '--turn=1', *selection) == ['many[17-a]', 'many[17-b]']
 
 
 @pytest.mark.parametrize('workers', ['0', '1'])

@@ -51,6 +51,7 @@ class WithoutPrevious(Server):
 
 @pytest.mark.more
 @pytest.mark.skipif(ETCD is None, reason='etcd is not installed')
+@pytest.mark.hypothesis  # so that `--long` draws more examples
 def test_consensual_gives_the_answers_of_etcd(consensual: Server) -> None:
     """`test_recording` compares sequences that were drawn earlier."""
     with running_etcd() as url:
@@ -62,6 +63,7 @@ def test_consensual_gives_the_answers_of_etcd(consensual: Server) -> None:
 
 @pytest.mark.more
 @pytest.mark.skipif(ETCD is None, reason='etcd is not installed')
+@pytest.mark.hypothesis  # so that `--long` draws more examples
 def test_consensual_gives_the_answers_of_etcd_by_grpc() -> None:
     with running_etcd('grpc') as etcd_url, running_consensual('grpc') as url:
         etcd, other = Server(etcd_url, timeout=30), Server(url, timeout=30)
@@ -86,6 +88,7 @@ def test_locks_and_elections_by_json_have_the_answers_of_etcd(consensual: Server
 
 @pytest.mark.more
 @pytest.mark.skipif(ETCD is None, reason='etcd is not installed')
+@pytest.mark.hypothesis  # so that `--long` draws more examples
 def test_pages_between_writes_and_compactions_are_those_of_etcd(consensual: Server) -> None:
     with running_etcd() as url, closing(Server(url, timeout=30)) as etcd:
         count = settings().max_examples
