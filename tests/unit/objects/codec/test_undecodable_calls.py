@@ -26,8 +26,11 @@ class Desk:
         self.sent.append(f'{kind.name} for {price}')
 
     @command
-    def send_later(self) -> None:
-        context().call_later(1, self.send, Labelled.MAIL, 1)
+    def send_later(self, by_name: bool) -> None:
+        if by_name:
+            context().call_later(1, 'send', {'kind': 'm'})
+        else:
+            context().call_later(1, self.send, Labelled.MAIL, 1)
 
     @command
     def book(self, period: Period) -> None:
@@ -75,9 +78,10 @@ async def test_hook_of_a_dataclass_may_reject_its_own_result() -> None:
         assert await cluster.node.execute('count_minutes', {'period': {'hours': 2}}) == 120
 
 
-async def test_timer_keeps_its_validated_arguments_if_rewriting_spoils_them() -> None:
+@pytest.mark.parametrize('by_name', [False, True])
+async def test_timer_keeps_its_validated_arguments_if_rewriting_spoils_them(by_name: bool) -> None:
     async with one_node(Desk()) as cluster:
-        await cluster.state.send_later()
+        await cluster.state.send_later(by_name)
         await asyncio.sleep(2)
         assert await cluster.state.get_sent() == ['MAIL for 1.0']
 
