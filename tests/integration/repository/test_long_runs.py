@@ -81,6 +81,7 @@ def test_each_turn_runs_every_function_and_consecutive_turns_run_every_case(tmp_
     [
         ['test_it.py::test_many[17-a]', 'test_it.py::test_many[17-b]'],
         ['-k', 'test_many[17-'],
+        ['-k', 'test_many[17-', '-p', 'xdist.plugin', '-n', '1'],
         ['--last-failed'],
     ],
 )
