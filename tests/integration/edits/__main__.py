@@ -40,7 +40,7 @@ def main():
         excluded = [cell for cell in cells_of(kind) if options.excluded and cell not in promised]
         for cells in filter(None, [promised, excluded]):
             for (place, origin), outcome in judge(edit, kind, cells):
-                rule = find_rule(edit, place, origin) or 'promised'
+                rule = find_rule(edit, kind, place, origin) or 'promised'
                 counts[rule, outcome.partition(':')[0]] += 1
                 if outcome.startswith('failed'):
                     print(rule, edit, kind, place.__name__, origin, outcome, sep=' | ', flush=True)

@@ -5,6 +5,7 @@ from typing import NamedTuple
 RECORDS = 'dataclass', 'model'
 ALL = *RECORDS, 'parameter'
 MODEL = ('model',)
+DATACLASS = ('dataclass',)
 
 
 class Edit(NamedTuple):
@@ -25,16 +26,67 @@ def widen(old, new, value=''):
     return change(ALL, {'last': f'x: {old}', 'given': value and f'x={value}'}, last=f'x: {new}')
 
 
+def hook(body, declaration=''):
+    """Return the end of a class: a hook for dataclasses and models, and perhaps the field `x`."""
+    method = f'def __post_init__(self, _=None): {body}\n    model_post_init = __post_init__'
+    return f'x: {declaration}\n    {method}' if declaration else method
+
+
+def keep(last, kinds=RECORDS):
+    """Return a deployment without an edit. Only the clock of its hook advances."""
+    return change(kinds, {'last': last})
+
+
 EXTRA, VALUES = "extra='allow'", 'use_enum_values=True'
-HOOK = "def __post_init__(self): object.__setattr__(self, 'x', 2 * self.id)"
+IS_CURRENT = 'self.id >= clock.today'
+REJECT_PAST = f'need({IS_CURRENT})'
 VALIDATOR = "Annotated[str, AfterValidator(lambda it: it or 'a')] = F('', validate_default=True)"
 
+CHANGING_HOOKS = {
+    'keep a hook that rejects the past': keep(hook(REJECT_PAST)),
+    'keep a hook that counts down': keep(
+        hook(f'put(self, x=self.id - clock.today); {REJECT_PAST}', 'Annotated[int, Meta(ge=0)] = 0')
+    ),
+    'keep a hook that stamps': keep(hook('put(self, x=clock.today)', 'int = 0')),
+    'keep a hook that makes a tuple': keep(
+        hook(f'put(self, x=tuple(self.x or ())); {REJECT_PAST}', 'list[str] = None'), DATACLASS
+    ),
+    'make a hook stricter': change(last=hook(REJECT_PAST)),
+    "remove an entry from a hook's table": change(
+        old={'last': hook('put(self, x=5)', 'int = 0')},
+        last=hook(f'put(self, x=5 if {IS_CURRENT} else None); need(self.x)', 'int = 0'),
+    ),
+    'let a hook normalise': change(last=hook(f'{IS_CURRENT} or put(self, text=self.text.upper())')),
+    'add a field that a hook requires': change(last=hook('need(self.x)', 'int = 0'), given='x=1'),
+}
+"""These hooks later reject or change a record that they have accepted."""
+
+FILLING_HOOKS = {
+    'add a field that a hook fills': change(last=hook('put(self, x=2 * self.unset)', 'int = 0')),
+    'add a field that a hook fills if it is empty': change(
+        last=hook('put(self, x=self.x or self.unset)', 'int = 0')
+    ),
+    'add a list that a hook creates': change(
+        last=hook('put(self, x=self.x or [])', 'list[str] | None = None')
+    ),
+    'add a field that a validator fills': add(VALIDATOR, MODEL),
+}
+
 EDITS = {
+    **CHANGING_HOOKS,
+    **FILLING_HOOKS,
+    'keep a hook that multiplies': keep(hook('put(self, x=100 * self.x)', 'int = 1'), DATACLASS),
+    'add a field that a hook stamps': change(last=hook('put(self, x=clock.today)', 'int = 0')),
+    'tighten a constraint': change(
+        DATACLASS,
+        {'last': 'x: Annotated[int, Meta(le=9)] = 0'},
+        last='x: Annotated[int, Meta(le=5)] = 0',
+    ),
     'add a query': change(root='@query\n    def find(self) -> Item | None: return None'),
     'add a command': change(root='@command\n    def keep(self, it: Item | Other) -> None: pass'),
     'add an attribute': change(root='best: Item | None = None'),
     'add a part': change(root='more: Queue[Item] = field(default_factory=Queue)'),
-    'add a property': change(last='@property\n    def label(self): return self.text'),
+    'add a property': change(last='@property\n    def label(self): return self.unset'),
     'rename the class': change(name='Renamed'),
     'rename the exception': change(error='Denied'),
     'add an int': add('int = 0'),
@@ -49,8 +101,6 @@ EDITS = {
     'add a list': add('list[str] = F(default_factory=list)', RECORDS),
     'add a set': add('frozenset[int] = frozenset({1, 9, 10})'),
     'add a field that sorts first': change(first='a: float = 0'),
-    'add a field that a hook fills': add(f'int = 0\n    {HOOK}', ('dataclass',)),
-    'add a field that a validator fills': add(VALIDATOR, MODEL),
     'add a field with an alias': add("int = F(0, alias='X')", MODEL),
     'add an enum value': add('Kind = Kind.MAIL', MODEL, config=VALUES),
     'add a field beside extra ones': add('int = 0', MODEL, config=EXTRA, given='tier=1'),

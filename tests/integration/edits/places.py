@@ -8,7 +8,7 @@ from copy import deepcopy
 from dataclasses import field
 from typing import Any
 
-from msgspec import to_builtins
+from msgspec import json, to_builtins
 
 from consensual import (
     Lease,
@@ -206,12 +206,14 @@ def dump(version):
         @command
         def store(self, items: version.Items) -> None:
             for item in version.build(items):
-                self.dumps.append(to_builtins(item, enc_hook=dict, order='deterministic'))
+                text = json.encode(item, enc_hook=dict, order='deterministic')
+                self.dumps.append(json.decode(text))
                 self.received.append(item)
 
     return Part
 
 
 WITH_PARAMETER = condition_and_part, timer, named_timer, lease_end
+WITH_TIMERS = timer, set_timer, lease_end
 WITH_SETS = set_and_key, set_result, set_timer
 PLACES = attribute, collections, job, quota, result, exception, dump, *WITH_SETS, *WITH_PARAMETER

@@ -4,6 +4,7 @@ from collections import defaultdict
 from dataclasses import is_dataclass
 from enum import Enum
 from itertools import count
+from types import SimpleNamespace
 
 from pydantic import BaseModel
 
@@ -17,6 +18,10 @@ REFUSED_CALLS = (
     'add an infinite float',
     'add a time with a zone',
     'add a field that a hook fills',
+    'add a field that a hook fills if it is empty',
+    'add a field that a hook requires',
+    'add a list that a hook creates',
+    'add a field that a hook stamps',
     'add a field that a validator fills',
     'declare an extra field',
     'widen a default of None',
@@ -33,7 +38,8 @@ def roll_out(edit, kind, cells):
     origins = defaultdict(list)
     for place, origin in cells:
         origins[place].append(origin)
-    old, new = (build_version(kind, texts, origins) for texts in EDITS[edit][:2])
+    clock = SimpleNamespace(today=0)
+    old, new = (build_version(kind, texts, origins, clock) for texts in EDITS[edit][:2])
     with Simulation(old.Application, seed=1, heartbeat=1, compares_states=False) as simulation:
         first, second, third = nodes = simulation.start_cluster(3)
         callers = Callers(old, origins)
@@ -98,6 +104,7 @@ class Callers:
                     raise
         if lease_end in self._origins:
             node.call(end_a_lease(node.cluster)).result()
+        version.clock.today = next(self._numbers)
 
     async def _store(self, node, version, place, is_checked):
         items = {origin: version.make(next(self._numbers)) for origin in self._origins[place]}

@@ -15,9 +15,11 @@ IN_CI = {
     ('add an infinite float', 'parameter'),
     ('widen a default of None', 'parameter'),
     ('declare an extra field', 'model'),
+    ('make a hook stricter', 'dataclass'),
+    ('keep a hook that counts down', 'dataclass'),
     *Random(1).sample(PROMISED, 6),
 }
-REFUSED = {('widen a date', kind) for kind in ('dataclass', 'model', 'parameter')}
+REFUSED = {row for row in ROWS if row[0] in ('widen a date', 'tighten a constraint')}
 
 
 @pytest.mark.parametrize(

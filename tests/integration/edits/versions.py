@@ -3,6 +3,7 @@
 import dataclasses
 import sys
 from collections import defaultdict
+from copy import copy
 from itertools import count
 from types import ModuleType
 
@@ -14,12 +15,20 @@ from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Literal
 from zoneinfo import ZoneInfo
+from msgspec import Meta
 from pydantic import AfterValidator, BaseModel, Field
 from consensual import command, query
 from consensual.collections import Queue
 
 F = {field}
 PARIS = datetime(2020, 1, 1, tzinfo=ZoneInfo('Europe/Paris'))
+
+def need(holds):
+    if not holds:
+        raise ValueError('rejected by a hook')
+
+def put(record, **fields):
+    vars(record).update(fields)
 
 class Kind(Enum):
     MAIL = 'mail'
@@ -76,11 +85,19 @@ _DATACLASS = {'field': 'field', 'decorator': '@dataclass(frozen=True, kw_only=Tr
 _MODEL = {'field': 'Field', 'base': 'BaseModel, frozen=True,'}
 _numbers = count()
 
+
+def _change(version, item):
+    """Return the record after an assignment, which runs no hook."""
+    changed = copy(item)
+    version.put(changed, unset=4)
+    return changed
+
+
 _PASSED = {'passed': lambda _, item: item}
 _BUILT = _PASSED | {'fresh': lambda version, item: version.make(item.id)}
 ORIGINS = {
     'parameter': _PASSED,
-    'dataclass': _BUILT | {'copied': lambda _, item: dataclasses.replace(item)},
+    'dataclass': _BUILT | {'copied': lambda _, item: dataclasses.replace(item), 'changed': _change},
     'model': _BUILT
     | {
         'copied': lambda _, item: item.model_copy(update=dict(item), deep=True),
@@ -90,14 +107,18 @@ ORIGINS = {
 """By kind of record: how a command gets the record that it stores from the one that was passed."""
 
 
-def build_version(kind, texts, places):
-    """Return a module whose class `Application` has these places as parts."""
+def build_version(kind, texts, places, clock):
+    """Return a module whose class `Application` has these places as parts.
+
+    clock: for hooks. A record's id serves as its date, which is past if it is below `clock.today`.
+    """
     gaps = defaultdict(str, name='Order', error='Refused')
     gaps |= (_MODEL if kind == 'model' else _DATACLASS) | texts
     if kind == 'parameter':
         gaps['parameter'], gaps['arguments'] = gaps.pop('last', ''), gaps.pop('given', '')
     version = ModuleType(f'edited_{next(_numbers)}')
     sys.modules[version.__name__] = version
+    version.clock = clock
     exec(SOURCE.format_map(gaps), vars(version))  # noqa: S102
     version.build = lambda items: [ORIGINS[kind][key](version, it) for key, it in items.items()]
     version.Items = dict[str, version.Value]
