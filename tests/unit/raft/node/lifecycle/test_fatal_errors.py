@@ -6,8 +6,10 @@ from typing import Any
 import pytest
 
 from consensual.raft.errors import InvariantViolated, ProcessorFailed
+from consensual.raft.interfaces import MachineHooks
 from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster
+from tests.support.ledger import Ledger
 from tests.support.marks import in_virtual_time
 from tests.support.storages import Gate
 
@@ -64,6 +66,29 @@ async def test_node_stops_if_a_command_is_cancelled_before_it_is_awaited() -> No
         assert 'cancelled while entry' in str(await call)
         with pytest.raises(InvariantViolated, match='make a new Node'):
             await node.start()
+
+
+async def test_node_stops_if_the_migration_to_a_new_version_fails() -> None:
+    """Its state may be half migrated, so it must not apply the commands after the activation."""
+
+    async def migrate() -> None:
+        raise MemoryError
+
+    def use(program: Any, *, is_restoring: bool) -> Any:
+        return migrate() if not is_restoring and 'new' in program.changes else None
+
+    class FailingLedger(Ledger):
+        consensual_hooks = MachineHooks(use=use)
+
+    async with NodeCluster('abc') as cluster:
+        await cluster['a'].execute('add', 'before')
+        for name, ledger in ('c', FailingLedger()), ('b', Ledger()), ('a', Ledger()):
+            await cluster.recover(name, state_machine=ledger, changes=['new']).start()
+        await cluster.until(lambda: 'new' in cluster['a'].status.in_use)
+        await cluster['a'].execute('add', 'after')
+        with pytest.raises(InvariantViolated, match=r'could not be migrated.*MemoryError'):
+            await cluster['c'].query('entries')
+        assert cluster.ledgers['c'].entries == ['before']
 
 
 async def test_node_cannot_restart_if_it_applied_more_than_it_stored() -> None:

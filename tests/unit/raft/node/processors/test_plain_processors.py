@@ -9,7 +9,7 @@ import pytest
 from consensual.raft import MessageKind, ReceiverUnavailable
 from consensual.raft.errors import AlreadyMember
 from tests.support.cluster import NodeCluster, delay, urls_of
-from tests.support.ledger import LedgerWithoutSnapshots
+from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
 
@@ -116,6 +116,16 @@ async def test_state_machine_with_reset_starts_again():
     async with Joins(lambda journal: {'state_machine': journal}) as cluster:
         await cluster.interrupt()
         assert cluster.seen('b') == []
+        await cluster.attach()
+        assert (cluster.seen('b'), cluster.ledgers['b'].resets) == (NUMBERS, 1)
+
+
+async def test_state_machine_with_snapshots_starts_again_despite_further_processors():
+    """A snapshot skips commands, so those processors must keep their effects in the machine."""
+    async with Joins(lambda _: beside_a_machine(Ledger())) as cluster:
+        await cluster.interrupt()
+        assert cluster.seen('b') == []
+        await cluster['a'].take_snapshot()
         await cluster.attach()
         assert (cluster.seen('b'), cluster.ledgers['b'].resets) == (NUMBERS, 1)
 

@@ -4,12 +4,15 @@ The command `add` appends a value to the list `entries`, and returns the number 
 """
 
 import asyncio
+import zlib
 from contextlib import suppress
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from consensual.raft.errors import InvariantViolated, NodeStopped, SnapshotUnsupported
+from consensual.raft.interfaces import Write
 from tests.support.cluster import ELECTION_TIMEOUT
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.marks import in_virtual_time
@@ -119,6 +122,25 @@ async def test_node_stops_if_restoring_its_state_fails() -> None:
             await broken.start()
         await broken.stop()
         assert await cluster.make('a', storage=storage).execute('add', 0) == len(FILLED) + 1
+
+
+async def test_node_stops_if_its_snapshot_cannot_be_decoded() -> None:
+    """The checksum matches, so only the decoder notices that the data is incomplete."""
+    async with SnapshottingCluster('a') as cluster:
+        await cluster.fill('a')
+        await cluster['a'].take_snapshot()
+        await cluster['a'].stop()
+        storage = cluster.storages['a']
+        snapshot = storage.load().snapshot
+        data = snapshot.data[: len(snapshot.data) // 2]
+        storage.write(Write(0, snapshot=replace(snapshot, data=data, checksum=zlib.crc32(data))))
+        node = cluster.recover('a')
+        with suppress(InvariantViolated):  # `start` may end before or after the failure
+            await node.start()
+        await cluster.until(lambda: node.status.failure is not None)
+        with pytest.raises(InvariantViolated, match='could not be restored'):
+            await node.execute('add', 0)
+        assert cluster.ledgers['a'].entries == []
 
 
 # Calls, stops and crashes while the state is being restored.
