@@ -82,6 +82,17 @@ MEMBERS = (
         50,
     ),
     Mutant(
+        'dropped_learner_ends_joint_consensus',
+        Edit(
+            LEARNERS,
+            '        or _promote_learners(state, leader)',
+            '        or (_promote_learners(state, leader) and False)',
+        ),
+        'no configuration follows C_old,new before that is committed (§6)',
+        100,
+        has_stress=True,
+    ),
+    Mutant(
         'no_joint_consensus',
         Edit(
             JOINT,

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from consensual.machines.kv.store import Store
 from consensual.raft.core.backpressure import LARGE_LOG
-from consensual.raft.core.log import Command, OpenSession, payload_count
+from consensual.raft.core.log import Command, OpenSession, Reconfiguration, payload_count
 from consensual.raft.core.state import Settings
 from consensual.raft.errors import NoLeader
 from consensual.testing import Simulation, faults
@@ -57,6 +57,26 @@ def test_each_seed_lowers_some_limits_and_each_limit_is_often_lowered() -> None:
 
 def test_stress_changes_nothing_else_in_the_plan_of_a_seed() -> None:
     assert replace(draw_plan(7, 20.0), stress=None) == draw_plan(7, 20.0, has_stress=False)
+
+
+@pytest.mark.more
+def test_compound_faults_extend_a_run_without_changing_its_start() -> None:
+    def run(compound_faults: int) -> list[Any]:
+        """Return the committed entries."""
+        plan = replace(draw_plan(0, 1.0), schedule=[])
+        plan = replace(plan, stress=replace(plan.stress, compound_faults=compound_faults))
+        simulation = plan.simulate()
+        assert run_plan(plan, simulation=simulation).broken == []
+        history = simulation.world.checker.world_history.clusters[simulation['n1'].disk.cluster_id]
+        return [entry for entry, _ in history.committed.values()]
+
+    start, whole = run(0), run(6)
+    assert whole[: len(start)] == start
+    assert whole[-1].term > start[-1].term
+    added = [entry.payload for entry in whole[len(start) :]]
+    changes = [payload for payload in added if type(payload) is Reconfiguration]
+    assert any(len(change.configuration.learners) > 1 for change in changes)
+    assert any(change.failure for change in changes)  # a learner was dropped
 
 
 def test_settings_in_a_trace_without_the_limits_have_those_of_production() -> None:
