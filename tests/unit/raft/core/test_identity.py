@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from consensual.raft.core.effects import HardState, Stored
-from consensual.raft.core.events import LeaveRequested, ResetRequested
+from consensual.raft.core.events import LeaveRequested, ResetRequested, SoloRequested
 from consensual.raft.core.messages import (
     AppendEntries,
     ChangeMembership,
@@ -20,9 +20,12 @@ from consensual.raft.core.messages import (
     ReadIndex,
     Reason,
     Refused,
+    RequestPreVote,
+    RequestVote,
     TimeoutNow,
     TransferLeadership,
 )
+from consensual.raft.core.routing import WAS_REPLICA
 from consensual.raft.core.state import Settings
 from tests.support.core import Core, follower_core, leader_core, settled_leader
 from tests.support.core_cluster import CoreCluster
@@ -31,10 +34,12 @@ from tests.support.core_values import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
     append_entries,
+    configuration,
     log_of,
     request_pre_vote,
     request_vote,
     route,
+    vote,
 )
 
 TO_A = route('b', 'a')
@@ -273,4 +278,51 @@ def test_leader_refuses_requests_by_another_incarnation_of_a_member(kind):
     core = settled_leader()
     wrong_route = replace(route('b', 'a'), sender_incarnation='b2')
     request = Propose(wrong_route, []) if kind is Propose else kind(wrong_route)
+    assert core.ask(request) == Refused(Reason.REMOVED)
+
+
+def test_node_that_has_joined_is_not_empty_even_before_its_first_entry():
+    """Otherwise a second cluster could add the same incarnation."""
+    core = Core('a', Stored(HardState('a1')))
+    core.ask(append_entries(term=1, prev=(0, 0)))
+    assert not core.ask(inquire_from('x', to='a', cluster_id='another')).is_empty
+
+
+def test_late_reply_from_the_former_cluster_changes_nothing():
+    """That cluster's terms mean nothing here, even if they have overtaken the new epoch."""
+    core = follower_core([1], term=999_998).become_candidate()
+    request = core.sent(RequestVote, 'b')
+    core.step(SoloRequested())
+    before = state_of(core)
+    core.reply(request, vote(request, granted=False, term=1_000_001))
+    assert state_of(core) == before
+
+
+def test_late_reply_to_the_former_incarnation_changes_nothing():
+    """After its request, the node learns that it has lost data, and is readmitted."""
+    core = follower_core([1]).become_candidate()
+    request = core.sent(RequestVote, 'c')
+    core.ask(replace(append_entries(term=2, prev=(2, 2)), acknowledged_index=2))
+    inquiry = replace(inquire_from('b', to='a'), incarnation_to_replace=core.state.incarnation)
+    to_new = core.ask(inquiry).route.reply_route()
+    assert core.ask(replace(append_entries(term=2, prev=(0, 0)), route=to_new)).success
+    before = state_of(core)
+    core.reply(request, vote(request, granted=False, term=3))
+    assert state_of(core) == before
+
+
+def test_new_learner_does_not_inherit_the_role_of_a_former_replica_with_its_id():
+    """The entry that added it was lost. It starts again as an empty node that wants to vote."""
+    core = follower_core([1, 1], voters='bc', configurations={2: configuration('bc', learners='a')})
+    core.time_out()
+    core.reply(core.sent(RequestPreVote, 'b'), Refused(Reason.REMOVED, WAS_REPLICA))
+    reply = core.ask(inquire_from('b', to='a'))
+    assert (reply.is_empty, reply.is_replica) == (True, False)
+
+
+def test_node_is_no_member_if_an_older_entry_was_committed_in_place_of_its_configuration():
+    """Entry 2 of term 3 added d, but the leader of term 4 has committed entry 2 of term 2."""
+    core = follower_core([1], term=4)
+    core.ask(append_entries(term=4, prev=(1, 1), entries=log_of([1, 2])[1:], commit=3))
+    request = request_pre_vote(sender='d', term=4, last=(2, 3), position=(3, 2))
     assert core.ask(request) == Refused(Reason.REMOVED)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from consensual.raft.core.configuration import Configuration
-from consensual.raft.core.effects import Stored
+from consensual.raft.core.effects import HardState, Stored
 from consensual.raft.core.events import ConnectionLost, SoloRequested
 from consensual.raft.core.messages import (
     AppendEntries,
@@ -23,6 +23,7 @@ from consensual.raft.core.messages import (
     RequestPreVote,
     RequestVote,
 )
+from consensual.raft.core.routing import is_joining
 from tests.support.core import Core, follower_core
 from tests.support.core_snapshots import (
     TEN,
@@ -318,3 +319,31 @@ def test_node_with_an_old_disk_is_readmitted_after_all_others_were_replaced():
     cluster.start_with('c', disk)
     cluster.run(10 * ATTACH_TIMEOUT)
     assert sorted(cluster.roles().values()) == ['follower', 'follower', 'leader']
+
+
+def test_node_that_awaits_readmission_does_not_vote_with_its_new_incarnation():
+    """Only a leader's entries make it a member again."""
+    core = follower_core([1, 1], term=1)
+    core.ask(replace(append_entries(term=1, prev=(3, 1)), acknowledged_index=3))
+    to_new = replace(route('b', 'a'), receiver_incarnation=core.state.incarnation)
+    request = replace(request_vote(term=2, last=(3, 1)), route=to_new)
+    assert core.ask(request) == Refused(Reason.DETACHED)
+
+
+def test_readmitted_node_is_joining_until_the_final_configuration_is_committed():
+    """Until then, the cluster would not survive the replacement of the next disk."""
+    old = member('a', life=0), member('b'), member('c')
+    new = member('a'), *old[1:]
+    changes = {
+        1: Configuration(old),
+        2: Configuration(old, learners=(member('a'),)),
+        3: Configuration(new, outgoing=old),
+        4: Configuration(new),
+    }
+    core = Core('a', Stored(HardState('a1')))
+    assert not is_joining(core.state)
+    entries = log_of([1, 1, 1, 1], configurations=changes)
+    core.ask(append_entries(term=1, prev=(0, 0), entries=entries, commit=3))
+    assert is_joining(core.state)
+    core.ask(append_entries(term=1, prev=(4, 1), commit=4))
+    assert not is_joining(core.state)
