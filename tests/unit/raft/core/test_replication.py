@@ -3,22 +3,43 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
-from consensual.raft.core.events import RequestFailed
-from consensual.raft.core.log import payload_size
-from consensual.raft.core.messages import Accepted, AppendEntries, Propose, Reason, Refused
+from consensual.raft.core.events import (
+    MemberProgram,
+    ProgramsReported,
+    ReplyReceived,
+    RequestFailed,
+    WatchChanged,
+)
+from consensual.raft.core.log import Entry, Reconfiguration, payload_size
+from consensual.raft.core.messages import (
+    Accepted,
+    AppendEntries,
+    InstallSnapshot,
+    Propose,
+    Reason,
+    Refused,
+)
 from consensual.raft.core.state import Settings
+from consensual.raft.core.versions import Program
 from tests.support.core import Core, follower_core, leader_core, settled_leader
 from tests.support.core_cluster import CoreCluster
+from tests.support.core_snapshots import TEN, SnapshotCore
 from tests.support.core_values import (
     ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
     HEARTBEAT,
+    SETTINGS,
     acknowledge,
     append_entries,
     command,
+    configuration,
     log_of,
+    member,
+    reject,
     route,
+    stored,
 )
 
 LOG = [1, 1, 2, 2, 2, 3, 3, 4]
@@ -287,3 +308,93 @@ def test_follower_that_proposed_a_command_learns_of_the_commit_at_once():
     cluster.settle()
     assert cluster['b'].state.commit_index == 3
     assert cluster['c'].state.commit_index < 3
+
+
+def test_follower_with_watches_learns_of_every_commit_at_once():
+    cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})
+    leader = cluster.elect('a')
+    cluster['b'].step(WatchChanged(is_watched=True))
+    leader.propose('x')
+    cluster.settle()
+    assert cluster['b'].state.commit_index == 3
+
+
+def test_reply_to_another_message_confirms_neither_entries_nor_reads():
+    """The transport has mixed up two replies."""
+    core = pipelining_leader()
+    core.time_out()
+    heartbeat = core.sent(AppendEntries, 'b')
+    core.propose('x')
+    core.read()
+    for request in core.drain(AppendEntries, 'b'):
+        core.reply(request, acknowledge(heartbeat))
+    assert (core.state.commit_index, core.answers) == (2, {})
+
+
+@pytest.mark.parametrize('is_compacted', [False, True])
+def test_outdated_hint_does_not_take_the_leader_back_before_acknowledged_entries(is_compacted):
+    """match_index increases monotonically (Figure 2), and the peer needs no snapshot.
+
+    The last message overtakes the others. Its rejection arrives after b has acknowledged entry 13.
+    """
+    core = SnapshotCore('a', stored('a')).win('b')
+    core.propose(*TEN)
+    core.acknowledge_all('c')
+    snapshot = core.capture()  # of the entries up to 12
+    no_op = core.sent(AppendEntries, 'b')
+    core.reply(no_op, acknowledge(no_op))
+    for text in 'xyz':
+        core.propose(text)
+    *acknowledged, _, last = core.drain(AppendEntries, 'b')
+    for request in acknowledged:
+        core.reply(request, acknowledge(request))
+    if is_compacted:
+        core.step(snapshot)
+    core.reply(last, reject(last, hint=(2, 2)))
+    assert core.drain(InstallSnapshot) == []
+    assert core.sent(AppendEntries, 'b').prev_log_index == 13
+
+
+def test_removed_leader_refuses_commands_while_it_informs_the_others():
+    """It hands over when its whole log is committed, which new commands would keep delaying."""
+    core = settled_leader()
+    core.begin_to_detach('a')
+    for _ in range(2):  # C_old,new and C_new
+        core.step(*(ReplyReceived(it, acknowledge(it)) for it in core.drain(AppendEntries)))
+    assert core.applied[-1][1].payload.configuration == configuration('bc')
+    assert core.ask(Propose(route('b', 'a'), [command('x')])) == Refused(Reason.BUSY)
+
+
+# Silent members. Only a silent replica may be left behind by an upgrade.
+
+
+def upgraded_leader() -> Core:
+    """Return core a, which leads b, c and the replica r. It has a flag that is not active yet."""
+    members = replace(configuration('abc'), replicas=(member('r'),))
+    entry = Entry(1, 0.0, Reconfiguration(members, program=Program()))
+    settings = replace(SETTINGS, program=Program(changes=('flag',)))
+    core = Core('a', replace(stored('a'), entries=[entry]), settings=settings).win('b')
+    core.acknowledge_all(*'bcr')
+    return core
+
+
+def report_flag(core: Core, ids: str) -> bool:
+    """Report that these members have the leader's flag; return whether the leader activates it."""
+    report = MemberProgram(core.state.settings.program, age=1e9, is_held=False)
+    core.step(ProgramsReported(configuration_index=1, reports={f'{it}1': report for it in ids}))
+    return isinstance(core.entries[-1].payload, Reconfiguration)
+
+
+def test_silent_voter_does_not_count_as_a_silent_replica():
+    core = upgraded_leader()
+    core.send_heartbeats(2 * ELECTION_TIMEOUT, 'b')
+    assert not report_flag(core, 'ab')
+    assert report_flag(core, 'abc')
+
+
+def test_replica_does_not_count_as_silent_after_a_stall_of_the_leader():
+    """Its replies may still be unread."""
+    core = upgraded_leader()
+    core.clock.now += 2 * ELECTION_TIMEOUT
+    assert not report_flag(core, 'abc')
+    assert report_flag(core, 'abcr')
