@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from consensual.raft.core.commitment import is_commit_index_current
 from consensual.raft.core.events import SoloRequested
 from consensual.raft.core.messages import AppendEntries
 from tests.support.core import follower_core, leader_core
@@ -87,3 +88,12 @@ def test_leader_is_never_catching_up():
     receive(core, up_to=2, commit=9)
     core.step(SoloRequested())
     assert not core.state.is_catching_up
+
+
+def test_commit_index_is_current_once_an_entry_of_the_leaders_term_is_committed():
+    """From then on, the readiness probe does not count uncommitted entries as lag."""
+    core = follower_core()
+    core.ask(append_entries(term=2, prev=(1, 1), entries=log_of([1, 2, 2])[1:], commit=1))
+    assert not is_commit_index_current(core.state)
+    core.ask(append_entries(term=2, prev=(3, 2), commit=2))
+    assert is_commit_index_current(core.state)

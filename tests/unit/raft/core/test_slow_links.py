@@ -4,10 +4,19 @@ import pytest
 from msgspec.structs import replace
 
 from consensual.raft.core.events import RequestFailed
-from consensual.raft.core.messages import AppendEntries, Pressure, ReadIndexReply
+from consensual.raft.core.messages import AppendEntries, Pressure, Propose, ReadIndexReply
 from consensual.raft.core.progress import FIRST_WINDOW, LARGE, InFlight
 from tests.support.core import Core, leader_core
-from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, SETTINGS, acknowledge, reject
+from tests.support.core_snapshots import SnapshotCore, snapshot_of, stored_with
+from tests.support.core_values import (
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    SETTINGS,
+    acknowledge,
+    command,
+    reject,
+    route,
+)
 
 TEXT = 'x' * 4 * FIRST_WINDOW
 """A command that is larger than the window."""
@@ -193,3 +202,33 @@ def test_window_is_halved_once_for_all_messages_that_were_sent_with_it():
         in_flight.add(number, 1, now=10.0 * number)
         in_flight.remove(number, now=10.0 * number + 1, timeout=0.5)
     assert in_flight.window == LARGE
+
+
+def test_heartbeats_follow_the_snapshot_if_the_peer_has_acknowledged_nothing_since():
+    """While large entries travel, they usually follow an entry that this log no longer has."""
+    core = SnapshotCore('a', stored_with('a', snapshot_of(index=5))).win('c')
+    core.propose('x' * LARGE)
+    core.send_heartbeats(2 * HEARTBEAT, 'c')
+    heartbeat = core.drain(AppendEntries, 'b')[-1]
+    assert (heartbeat.prev_log_index, heartbeat.entries) == (5, [])
+
+
+def test_proposer_is_not_flooded_with_a_commit_while_its_large_entry_travels():
+    """It learns of the commit as soon as it has the entry."""
+    core, _ = leader_sending()
+    core.ask(Propose(route('b', 'a'), [command(TEXT)]))
+    large = core.sent(AppendEntries, 'b')
+    core.acknowledge_all('c')
+    assert core.drain(AppendEntries, 'b') == []
+    core.reply(large, acknowledge(large))
+    assert core.sent(AppendEntries, 'b').leader_commit == 3
+
+
+def test_failed_entries_are_sent_again_in_smaller_messages():
+    """A message of the same size could miss its deadline again."""
+    core, _ = leader_sending()
+    core.propose(*['x' * LARGE] * 20)
+    failed = core.drain(AppendEntries, 'b')
+    core.step(*map(RequestFailed, failed))
+    core.time_out()
+    assert 0 < len(core.sent(AppendEntries, 'b').entries) < len(failed[0].entries)

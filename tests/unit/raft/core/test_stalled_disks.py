@@ -6,6 +6,7 @@ entries that are durable already.
 
 import pytest
 
+from consensual.raft.core.events import SnapshotTaken
 from consensual.raft.core.messages import AppendEntries, WriteInProgress
 from tests.support.core import Core, follower_core, leader_core
 from tests.support.core_cluster import CoreCluster
@@ -96,3 +97,11 @@ def test_leader_stays_while_the_disks_of_both_followers_stall(seconds):
     cluster.run(2 * ELECTION_TIMEOUT)
     assert (leader.role, leader.state.current_term) == ('leader', 2)
     assert leader.state.commit_index == 3
+
+
+def test_stalled_follower_acknowledges_no_entry_beyond_the_message():
+    """Entries 2 and 3 are an earlier leader's. This leader would count them as its own (§5.3)."""
+    core = follower_core([1, 1, 1], term=2, voted_for='b', commit_index=1, is_disk_slow=True)
+    core.step(SnapshotTaken('a1', index=1, data=b'', checksum=0))
+    core.clock.now += 1.5 * HEARTBEAT
+    assert core.ask(append_entries(term=2, prev=(1, 1))).durable_index == 1
