@@ -49,6 +49,18 @@ def test_markers_of_nodes_stay_alone() -> None:
     assert pack(markers) == markers
 
 
+def test_command_is_not_moved_ahead_of_a_marker_or_a_new_session() -> None:
+    first, second = commands(2)
+    for between in OpenSession('id'), Command(0, 0, 0, '@verify', 'null'):
+        assert pack([first, between, second]) == [first, between, second]
+
+
+def test_command_with_line_breaks_counts_as_one() -> None:
+    """As a batch, it would seem to have later numbers, so a finished command would be repeated."""
+    (command,) = commands(1, '[\n1,\n2\n]')
+    assert payload_count(command) == 1
+
+
 def test_batch_has_a_limit_of_commands_and_of_characters() -> None:
     assert [*map(payload_count, pack(commands(MAX_LENGTH + 2)))] == [MAX_LENGTH, 2]
     assert [*map(payload_count, pack(commands(5, '1' * (MAX_SIZE // 2))))] == [2, 2, 1]

@@ -124,6 +124,18 @@ def test_truncation_during_a_write_is_written_next():
     assert core.state.durability.durable_index == 2
 
 
+def test_truncation_before_unwritten_entries_reaches_the_disk():
+    """Entry 3 is waiting for the next write when a new leader replaces entry 2 (§5.3)."""
+    core = slow_core()
+    old = log_of([1, 1, 1])
+    core.call(append_entries(term=1, prev=(1, 1), entries=old[1:2]))
+    core.call(append_entries(term=1, prev=(2, 1), entries=old[2:], number=2))
+    core.call(append_entries(term=2, prev=(1, 1), entries=log_of([1, 2])[1:], sender='c'))
+    core.persist()
+    core.persist()
+    assert list(core.disk.entries) == log_of([1, 2])
+
+
 def test_truncation_reduces_the_durable_index():
     """The entries that replace the truncated ones are durable only after they are written."""
     core = slow_core([1, 1, 1])
@@ -255,6 +267,20 @@ def test_completion_of_a_write_that_was_not_requested_is_an_error():
     core = slow_core()
     with pytest.raises(InvariantViolated):
         core.step(WriteCompleted(1))
+
+
+@pytest.mark.parametrize('is_writing', [False, True])
+def test_second_completion_of_a_write_is_an_error(is_writing):
+    """It must not make the entries of the next write count as durable."""
+    core = leader_core(voters='a')
+    core.is_disk_slow = True
+    core.propose('x')
+    completed = WriteCompleted(core.write.number)
+    core.persist()
+    if is_writing:
+        core.propose('y')
+    with pytest.raises(InvariantViolated):
+        core.step(completed)
 
 
 def test_voter_that_crashes_before_its_vote_is_durable_may_vote_again():

@@ -6,6 +6,7 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from consensual.raft.core.command_batches import pack
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.log import (
     Entry,
@@ -55,6 +56,16 @@ def test_terms_never_decrease_along_a_log():
     log = Log([Entry(term=3, time=0.0, payload=NoOp())])
     with pytest.raises(InvariantViolated):
         log.append([Entry(term=2, time=0.0, payload=NoOp())])
+
+
+def test_truncated_entries_count_towards_neither_size_nor_number():
+    entries = log_of([1, 1, 1])
+    (payload,) = pack(command('x', sequence) for sequence in range(3))
+    batch = Entry(term=2, time=0.0, payload=payload)
+    log = Log(entries)
+    log.truncate(2)
+    log.append([batch])
+    assert (log.size(2, 2), log.count(2, 2)) == (payload_size(payload), 3)
 
 
 class CompactedLog(RuleBasedStateMachine):

@@ -18,6 +18,7 @@ from tests.support.core_snapshots import (
 )
 from tests.support.core_values import (
     ELECTION_TIMEOUT,
+    HEARTBEAT,
     SETTINGS,
     append_entries,
     configuration,
@@ -87,6 +88,46 @@ def test_committed_entries_stay_durable_during_an_installation():
     assert core.state.durability.durable_index == 6
     core.persist()
     assert core.state.durability.durable_index == 20
+
+
+def test_installation_does_not_make_unwritten_entries_durable():
+    """A follower can know that an entry is committed before it has stored it (Figure 2)."""
+    core = SnapshotCore('a', stored('a', voted_for='b'), is_disk_slow=True)
+    core.call(append_entries(term=1, prev=(1, 1), entries=log_of([1, 1])[1:], commit=2))
+    for piece in pieces_of(snapshot_of(index=5), term=1):
+        core.call(piece)
+    core.clock.now += 1.5 * HEARTBEAT
+    assert core.ask(append_entries(term=1, prev=(5, 1))).durable_index == 1
+
+
+def test_entries_that_a_snapshot_replaces_during_a_write_are_not_acknowledged():
+    """After that write, the disk still has the earlier leader's entries, and not the snapshot."""
+    core = SnapshotCore('a', stored('a', [1] * 6), commit_index=1, is_disk_slow=True)
+    core.call(append_entries(term=2, prev=(5, 2)))  # begins the write of the new term
+    for piece in pieces_of(snapshot_of(index=5, term=2), term=2):
+        core.call(piece)
+    core.persist()
+    core.clock.now += 1.5 * HEARTBEAT
+    assert core.ask(append_entries(term=2, prev=(5, 2))).durable_index == 1
+
+
+def test_snapshot_can_be_taken_before_an_installed_one_is_durable():
+    core = snapshot_follower(count=3)
+    core.is_disk_slow = True
+    for piece in pieces_of(snapshot_of(TEN, index=20), term=1):
+        core.call(piece)
+    core.call(append_entries(term=1, prev=(20, 1), entries=log_of([1] * 22)[20:], commit=22))
+    core.compact()
+    core.persist()
+    core.persist()
+    assert restart_after_crash(core).texts == [*TEN, '"1.21"', '"1.22"']
+
+
+def test_snapshot_is_not_written_again_with_later_entries():
+    core = snapshot_follower(count=3)
+    snapshot = core.compact()
+    core.ask(append_entries(term=1, prev=(3, 1), entries=log_of([1] * 4)[3:]))
+    assert [write.snapshot for write in core.writes] == [snapshot, None]
 
 
 def test_snapshot_installed_during_a_write_waits_for_the_next_write():

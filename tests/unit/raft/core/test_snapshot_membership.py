@@ -5,8 +5,17 @@ from msgspec.structs import replace
 
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.events import DeadlineReached
-from consensual.raft.core.log import Reconfiguration
-from consensual.raft.core.messages import InstallSnapshot, Reason, Refused, VoteReply
+from consensual.raft.core.log import Entry, Reconfiguration
+from consensual.raft.core.messages import (
+    Accepted,
+    InstallSnapshot,
+    Reason,
+    Refused,
+    RequestPreVote,
+    RequestVote,
+    VoteReply,
+)
+from consensual.raft.core.state import REPLICA_CHANGE
 from tests.support.core import Core
 from tests.support.core_snapshots import (
     SMALL,
@@ -25,10 +34,12 @@ from tests.support.core_values import (
     append_entries,
     configuration,
     log_of,
+    member,
     request_pre_vote,
     request_vote,
     route,
     stored,
+    vote,
 )
 
 
@@ -327,3 +338,70 @@ def test_overwritten_change_can_be_requested_again():
     assert core.state.configuration == configuration('abc')
     core.begin_to_detach('c', request='change 3')
     assert core.state.configuration == configuration('ab', outgoing='abc')
+
+
+def test_committed_change_is_not_repeated_after_an_installation():
+    """Entry 3 detached c, which was attached again later. Then a late retry arrives."""
+    changes = {2: configuration('ab', outgoing='abc'), 3: configuration('ab')}
+    core = SnapshotCore('a', stored('a', [1, 1, 1], configurations=changes), commit_index=3)
+    rejoined = Configuration((member('a'), member('b'), member('c', life=2)))
+    for chunk in pieces_of(snapshot_of(index=12, position=(9, 1), change=rejoined), term=1):
+        core.ask(chunk)
+    core.win('b', 'c')
+    core.acknowledge_all('b', 'c')
+    assert isinstance(core.detach('c', request='change 3'), Accepted)
+    core.acknowledge_all('b', 'c')
+    assert core.state.configuration == rejoined
+
+
+def campaigns(core: Core) -> bool:
+    """Return whether the core requests votes after a timeout, if it gets all pre-votes."""
+    core.clock.now += ATTACH_TIMEOUT
+    core.time_out()
+    requests = core.drain(RequestPreVote)
+    assert requests
+    for request in requests:
+        core.reply(request, vote(request))
+    return bool(core.drain(RequestVote))
+
+
+@pytest.mark.parametrize(('position', 'learners'), [((2, 1), 'd'), ((4, 2), 'de')])
+def test_learner_whose_promotion_a_snapshot_overwrites_does_not_campaign(position, learners):
+    """§6, §7: entry 4 made d a voter, but was never committed."""
+    changes = {2: configuration('abc', learners='d'), 4: configuration('abcd', outgoing='abc')}
+    core = SnapshotCore('d', stored('d', [1] * 4, configurations=changes), commit_index=2)
+    change = configuration('abc', learners=learners)
+    snapshot = snapshot_of(index=9, term=2, position=position, change=change)
+    for chunk in pieces_of(snapshot, term=2, receiver='d'):
+        core.ask(chunk)
+    assert not campaigns(core)
+
+
+# replicas
+
+
+def with_replicas(voters: str, replicas: str) -> Configuration:
+    """Return a configuration; each letter is the name of a node."""
+    return replace(configuration(voters), replicas=tuple(map(member, replicas)))
+
+
+def test_voter_that_learns_of_its_demotion_from_a_snapshot_does_not_campaign():
+    """The node still knows the earlier configuration, in which it was a voter."""
+    core = SnapshotCore('a', stored('a'))
+    assert campaigns(core)
+    snapshot = snapshot_of(index=9, position=(5, 1), change=with_replicas('bc', 'a'))
+    for chunk in pieces_of(snapshot, term=3):
+        core.ask(chunk)
+    assert not campaigns(core)
+
+
+def test_rollback_after_a_compaction_keeps_the_committed_replicas():
+    """§6: entry 2 added r, and is compacted. Entry 11 adds s, and is overwritten."""
+    entries = log_of([1] * 11)
+    for index, replicas in (2, 'r'), (11, 'rs'):
+        change = Reconfiguration(with_replicas('abc', replicas), request=REPLICA_CHANGE)
+        entries[index - 1] = Entry(1, 0.0, change)
+    core = SnapshotCore('a', replace(stored('a'), entries=entries), commit_index=10)
+    core.compact()
+    core.ask(append_entries(term=2, prev=(10, 1), entries=log_of([2] * 11)[10:], commit=11))
+    assert core.compact().configuration.configuration == with_replicas('abc', 'r')

@@ -158,3 +158,12 @@ def test_detached_node_refuses_chunks():
         to_a = replace(chunk.route, receiver_incarnation=core.state.incarnation)
         assert core.ask(replace(chunk, route=to_a)) == Refused(Reason.DETACHED)
         assert core.state.incoming_snapshot is None
+
+
+def test_follower_that_lost_acknowledged_entries_refuses_the_snapshot():
+    """It may have lost a vote, too. The reply tells the leader to add its new incarnation."""
+    core = receiver()
+    answer = core.ask(replace(ALL_CHUNKS[0], acknowledged_index=3))
+    incarnation = core.disk.hard_state.incarnation
+    assert incarnation != 'a1'
+    assert answer == Refused(Reason.INCARNATION, incarnation)

@@ -23,6 +23,8 @@ from consensual.raft.core.messages import (
     Request,
 )
 from consensual.raft.core.progress import Flow
+from consensual.raft.core.snapshot_data import SnapshotData
+from consensual.raft.core.snapshots import is_due
 from tests.support.core_snapshots import (
     CHUNK,
     TEN,
@@ -35,7 +37,14 @@ from tests.support.core_snapshots import (
     pass_time,
     snapshot_leader,
 )
-from tests.support.core_values import ELECTION_TIMEOUT, HEARTBEAT, acknowledge, reject, stored
+from tests.support.core_values import (
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    acknowledge,
+    append_entries,
+    reject,
+    stored,
+)
 
 PADDING = 20 * CHUNK
 """Bytes that are added to a snapshot, so that it has many chunks."""
@@ -286,6 +295,73 @@ def test_idle_leader_appends_one_entry_for_the_successor_of_an_unreadable_snapsh
         core.step(SnapshotUnreadable(index, 'damaged'))
         core.reply(chunk, answer_piece(chunk, received=0))
     assert (core.state.log.last_index, core.drain(InstallSnapshot)) == (index + 1, [])
+
+
+def test_transfer_continues_with_the_successor_of_an_unreadable_snapshot():
+    """The successor is due as soon as one more entry is applied."""
+    core = sending_leader()
+    core.drain(InstallSnapshot)
+    core.step(SnapshotUnreadable(12, 'damaged'))
+    assert not is_due(core.state, core.applied_index)
+    core.acknowledge_all('b')
+    assert is_due(core.state, core.applied_index)
+    core.compact()
+    core.time_out()
+    assert {chunk.last_index for chunk in core.drain(InstallSnapshot, 'c')} == {13}
+
+
+def test_deposed_leader_appends_nothing_for_an_unreadable_snapshot():
+    """§5.3: the entry would have the term of the new leader, which has another one there."""
+    core = sending_leader()
+    core.ask(append_entries(term=3, prev=(12, 2)))
+    before = core.disk
+    core.step(SnapshotUnreadable(12, 'damaged'))
+    assert core.disk == before
+
+
+def test_reply_with_the_number_of_another_chunk_does_not_end_the_transfer():
+    core = sending_leader()
+    first, second, _ = core.drain(InstallSnapshot, 'c')
+    core.reply(first, answer_piece(second, received=0, is_installed=True))
+    assert core.leader.peers['c1'].match_index == 0
+
+
+# the data of a snapshot
+
+
+def leader_that_sends(data: bytes, checksum: int) -> SnapshotCore:
+    """Return core a, a leader that has begun to send a snapshot with this data to c."""
+    core = snapshot_leader(TEN)
+    core.propose('x')
+    core.acknowledge_all('b')
+    core.step(replace(core.capture(), data=data, checksum=checksum))
+    make_leader_send_snapshot(core, 'c')
+    return core
+
+
+def test_snapshot_on_disk_is_read_by_the_driver_and_not_by_the_core():
+    """In the core, a read would block the event loop, and its failure would stop the node."""
+    data = b'["a text in two chunks"]'
+    source = SnapshotData(len(data), lambda _: data)
+    source.read_chunk = lambda _: pytest.fail('the core has read from the disk')
+    chunks = leader_that_sends(source.as_field(), crc32(data)).drain(InstallSnapshot, 'c')
+    assert [(chunk.source, chunk.end) for chunk in chunks] == [(source, CHUNK), (source, len(data))]
+    follower = SnapshotCore('c', stored('c'))
+    for chunk in chunks:
+        follower.ask(chunk.complete(data[chunk.offset : chunk.end]))
+    assert follower.texts == ['a text in two chunks']
+
+
+def test_snapshot_on_disk_cannot_be_sliced_with_a_step():
+    """Ignoring the step would give a storage the wrong bytes."""
+    source = SnapshotData(4, lambda _: b'data')
+    with pytest.raises(ValueError, match='step'):
+        source[::2]
+
+
+def test_empty_snapshot_is_sent_in_one_chunk():
+    chunk = leader_that_sends(b'', crc32(b'')).sent(InstallSnapshot, 'c')
+    assert (chunk.size, chunk.data) == (0, b'')
 
 
 # whole transfers
