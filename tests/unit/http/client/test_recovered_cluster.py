@@ -7,6 +7,7 @@ import pytest
 from consensual import LeaseLost, LockLost, NoLeader, OutcomeUnknown
 from consensual.collections import Counter
 from consensual.testing import Simulation
+from tests.support.work import count_calls
 
 TTL = 60
 TIMEOUT = 5
@@ -69,7 +70,7 @@ def test_client_gives_up_its_leases_after_a_restore(simulation):
     restore(simulation, node, backup)
     with pytest.raises(LockLost):
         lock.result(3 * TTL)
-    with pytest.raises(LeaseLost):
+    with pytest.raises(LeaseLost, match='another cluster'):
         lease.result()
     assert hold(simulation, client, client.lock('report', ttl=TTL)).result(3 * TTL) == 'kept'
 
@@ -163,3 +164,25 @@ def test_cancelled_calls_do_not_move_a_client_that_waits_for_an_outcome(simulati
     with pytest.raises(OutcomeUnknown):
         sent.result()
     assert client.call(get(client)).result() == 1
+
+
+def test_cost_of_cancelling_calls_in_an_outage_is_linear(simulation):
+    """A command with an unknown outcome, behind the cancelled reads, keeps the client in place."""
+    (node,) = simulation.start_cluster(1)
+    client = simulation.client()
+    client.call(add(client)).result()
+    node.pause()
+    reads = [client.call(client.query('get', {}, timeout=TTL)) for _ in range(300)]
+    client.call(client.execute('add', {}, timeout=TTL))
+    simulation.run(0.5)
+    node.crash()
+    simulation.run(2 * TIMEOUT)
+
+    def cost_of_cancelling(calls):
+        with count_calls() as count:
+            for call in calls:
+                call.cancel()
+            simulation.run(0.001)
+        return count[0]
+
+    assert cost_of_cancelling(reads[:200]) < 2.5 * cost_of_cancelling(reads[200:])
