@@ -1,11 +1,12 @@
-"""A stopping node waits for the commands that it has proposed, unless they cannot be committed.
+"""A stopping node waits for the commands that it has proposed, except during an outage.
 
 The wait gives callers a result instead of `OutcomeUnknown`. During an outage, or on the last node
 of a cluster that is shutting down, it would only delay `stop`.
 
 One failed message proves no outage: a connection was reset, or the peer has restarted since. So
 after a failure, the node pings the other voters. It considers a voter unreachable only if two
-messages in a row have failed, and the second was such a ping.
+messages in a row have failed, and the second was such a ping. It cannot know how long an outage
+will last, so even a brief one ends the wait.
 """
 
 from asyncio import Event, Future, timeout
