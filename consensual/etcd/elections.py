@@ -188,7 +188,8 @@ class Elections:
         Returns the `Put` of the client's key, the key's create revision, and the current revision.
         """
         if not lease:
-            lease = (await self._node.execute('grant', {'ttl': DEFAULT_TTL}))['id']
+            grant = {'ttl': DEFAULT_TTL, 'id': responses.draw_lease_id()}
+            lease = (await self._node.execute('grant', grant))['id']
         entry = Put(f'{name}/{lease:x}', value, lease)
         # If another request with this lease has written the key, the key keeps its position in the
         # queue. Write it anyway, so that `_withdraw` of that request does not delete it.
