@@ -208,3 +208,26 @@ def test_late_reply_to_inquire_of_an_earlier_attachment_is_ignored():
     assert core.state.configuration == configuration('abc')
     core.reply(new, empty_node_reply(new, life=2))
     assert core.state.configuration.learners == (member('d', life=2),)
+
+
+def test_deposed_leader_ignores_a_reply_to_inquire():
+    core = settled_leader()
+    core.attach('d')
+    core.ask(append_entries(term=5, prev=(2, 2)))
+    core.answer_inquire('d')
+    assert (core.role, core.state.configuration) == ('follower', configuration('abc'))
+
+
+def test_late_reply_to_inquire_does_not_replace_a_newer_incarnation():
+    """The caller repeats its request after an election, and d has been reset in between."""
+    core = settled_leader()
+    core.attach('de')
+    old = core.sent(Inquire, 'd')
+    core.ask(append_entries(term=5, prev=(2, 2)))
+    core.drain()
+    core.win('b').acknowledge_all('b', 'c')
+    core.attach('de')
+    core.answer_inquire('d', life=2)
+    core.reply(old, empty_node_reply(old, life=1))
+    core.answer_inquire('e')
+    assert core.state.configuration.learners == (member('d', life=2), member('e'))
