@@ -71,3 +71,12 @@ def test_learner_keeps_its_deadline_when_the_connection_to_the_leader_is_lost():
     before = core.deadline
     core.step(ConnectionLost('b'))
     assert core.deadline == before
+
+
+def test_repeated_connection_losses_never_postpone_the_pre_vote():
+    core = follower_core([1])
+    core.ask(append_entries(term=1, prev=(1, 1)))
+    for _ in range(10):
+        before = core.deadline
+        core.step(ConnectionLost('b'))
+        assert core.deadline <= before
