@@ -68,6 +68,15 @@ def test_truncated_entries_count_towards_neither_size_nor_number():
     assert (log.size(2, 2), log.count(2, 2)) == (payload_size(payload), 3)
 
 
+def test_terms_are_found_after_whole_terms_were_compacted_away():
+    """Votes depend on the last term (§5.4.1), and hints on the index at which a term ends."""
+    log = Log(log_of([1, 2, 3, 3, 4]))
+    log.compact(3)
+    assert log.last_index_of_term_at_most(3, 5) == 4
+    log.truncate(5)
+    assert log.last_term == 3
+
+
 class CompactedLog(RuleBasedStateMachine):
     """A log after random operations, compared with a list of the entries that it must contain.
 

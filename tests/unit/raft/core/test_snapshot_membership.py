@@ -172,6 +172,15 @@ def test_removed_node_with_only_an_older_snapshot_keeps_its_data():
     assert core.state.snapshot_index == 8
 
 
+def test_dropped_learner_that_restarted_with_a_snapshot_resets_itself():
+    """The snapshot names it as a learner, so it was never a voter."""
+    snapshot = snapshot_of(TEN, index=8, change=configuration('abc', learners='d'))
+    core = SnapshotCore('d', stored_with('d', snapshot))
+    core.time_out()
+    core.reply(core.drain(RequestPreVote)[0], Refused(Reason.REMOVED))
+    assert core.disk.is_empty
+
+
 def test_learner_in_a_snapshot_is_promoted_by_a_later_leader():
     """The log entry that added the learner was compacted away."""
     learning = configuration('abc', learners='d')

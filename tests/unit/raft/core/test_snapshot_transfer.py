@@ -319,6 +319,15 @@ def test_deposed_leader_appends_nothing_for_an_unreadable_snapshot():
     assert core.disk == before
 
 
+def test_no_chunk_begins_after_the_end_of_the_snapshot_whatever_the_peer_replies():
+    """The peer would reject such a chunk as invalid, so it could never correct its reply."""
+    core = sending_leader()
+    for chunk in core.drain(InstallSnapshot, 'c'):
+        core.reply(chunk, answer_piece(chunk, received=chunk.size + 1))
+    chunk = core.sent(InstallSnapshot, 'c')
+    assert chunk.offset <= chunk.size
+
+
 def test_reply_with_the_number_of_another_chunk_does_not_end_the_transfer():
     core = sending_leader()
     first, second, _ = core.drain(InstallSnapshot, 'c')
