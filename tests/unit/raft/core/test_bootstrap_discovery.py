@@ -224,17 +224,24 @@ def test_version_of_a_replica_does_not_prevent_the_founding():
     assert core.entries[0].payload.program.changes == own.changes
 
 
+def test_node_founds_no_empty_cluster_if_a_dropped_replica_has_data():
+    core = empty_node('ab')
+    answer(core, 'b', cluster_id=CLUSTER, is_founded=True, is_replica=True, peers=['a'])
+    assert core.role == 'detached'
+
+
 def test_node_founds_no_empty_cluster_if_a_peer_has_a_backup():
     core = empty_node('ab')
     answer(core, 'b', peers=[*'ab'], has_backup=True)
     assert core.role == 'detached'
 
 
-def test_cluster_that_is_founded_from_a_backup_begins_with_the_version_of_the_backup():
+@pytest.mark.parametrize(('saved', 'expected'), [(Program(3), Program(3)), (None, Program())])
+def test_cluster_that_is_founded_from_a_backup_begins_with_its_version_if_any(saved, expected):
     core = empty_node('ab', has_backup=True, program=Program())
     answer(core, 'b', peers=[*'ab'], has_backup=True, program=Program())
-    core.step(RestoreRequested(5, 2, 1.0, b'', 0, Program(3), is_bootstrap=True))
-    assert core.state.latest_configuration.change.program == Program(3)
+    core.step(RestoreRequested(5, 2, 1.0, b'', 0, saved, is_bootstrap=True))
+    assert core.state.latest_configuration.change.program == expected
 
 
 def test_empty_one_of_two_nodes_waits_and_advises_solo_on_the_node_with_data():
@@ -286,6 +293,22 @@ def test_late_replies_of_a_lost_majority_erase_only_a_node_without_the_mark(is_m
         store_mark(core)
     answer(core, 'bc', life=2, peers=[*'abc'])
     assert core.resets == resets
+
+
+def test_forming_member_starts_again_if_its_only_voter_has_gone_solo():
+    """That voter still has the same incarnation."""
+    core = forming_member(configuration('b', learners='a'))
+    answer_as_member(core, 'b', 'another')
+    assert core.resets == 1
+
+
+def test_node_that_is_dropped_during_the_founding_erases_its_data_even_as_a_replica():
+    """It was restarted as a replica. Its data would prevent the next founding."""
+    disk = forming_member(configuration('b', learners='a')).disk
+    core = Core('a', disk, settings=replace(SETTINGS, is_replica=True))
+    entry = Entry(1, 0.0, Reconfiguration(configuration('b'), founding=Founding(ABC)))
+    core.ask(append_entries(term=1, prev=(1, 1), entries=[entry], commit=2))
+    assert (core.role, core.disk.entries) == ('detached', [])
 
 
 def test_founder_does_not_attach_its_learners_again():
@@ -343,6 +366,18 @@ def test_leader_of_an_open_cluster_replies_although_its_disk_is_stalled():
     core.propose('x')
     core.clock.now += 2 * HEARTBEAT
     assert core.ask(QUESTION).is_member
+
+
+def test_stalled_follower_does_not_report_a_configuration_that_a_crash_would_undo():
+    core = empty_node()
+    core.ask(append_entries(term=1, prev=(0, 0)))
+    core.is_disk_slow = True
+    core.call(append_entries(term=1, prev=(0, 0), entries=log_of([1], 'b')))
+    core.clock.now += 2 * HEARTBEAT
+    call = core.call(QUESTION)
+    assert call not in core.answers
+    core.persist()
+    assert core.answers[call].is_founded
 
 
 def test_stalled_leader_does_not_report_a_mark_that_a_crash_would_undo():

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from consensual.raft.core.events import SoloRequested
 from consensual.raft.core.joint import DETACHED_LIMIT
 from consensual.raft.core.messages import ChangeMembership
 from consensual.raft.core.versions import Program
@@ -38,6 +39,16 @@ def test_node_that_was_detached_first_is_forgotten(program, expected):
     core = leader_with(program)
     core.begin_to_detach('c')
     assert detached(core) == expected
+
+
+def test_detached_node_that_goes_solo_takes_only_itself_off_the_list():
+    """Otherwise it could never rejoin its own cluster automatically."""
+    core = leader_with(None)
+    core.begin_to_detach('a')
+    core.acknowledge_all('b', 'c')
+    assert 'a' in detached(core)
+    core.step(SoloRequested())
+    assert detached(core) == EARLIER
 
 
 def test_detached_node_cannot_join_by_itself_until_it_is_forgotten():
