@@ -2,16 +2,19 @@
 
 import sqlite3
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from random import Random
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from consensual.raft import RELEASE, Write
 from consensual.raft.errors import StorageCorrupted, StorageError, StorageFailed
+from consensual.storage.sqlite import reader, writer
 from consensual.storage.sqlite import schema as records
-from consensual.storage.sqlite import writer
 from consensual.storage.sqlite.writer import Database
 from tests.support.sqlite.sqlite_files import (
     FRAME,
@@ -31,6 +34,7 @@ from tests.support.sqlite.sqlite_files import (
     written_in,
 )
 from tests.unit.storage.kill_points import recorded
+from tests.unit.storage.killed_files import killed_after
 
 pytestmark = pytest.mark.asyncio
 
@@ -129,6 +133,57 @@ async def test_missing_or_misplaced_record_is_found(tmp_path: Path, sql: str, na
     path = await make(tmp_path / 'node.db')
     execute(path, sql)
     await check_corrupted(path, named)
+
+
+async def test_page_that_hides_the_last_row_of_the_log_is_found(tmp_path: Path) -> None:
+    """The other rows are valid, and look like a complete log."""
+    path = await make(tmp_path / 'node.db')
+    with closing(sqlite3.connect(path)) as connection:
+        (page,) = connection.execute(
+            "SELECT rootpage FROM sqlite_master WHERE name = 'log'"
+        ).fetchone()
+    content = bytearray(path.read_bytes())
+    content[(page - 1) * 4096 + 4] -= 1  # the number of rows in the page
+    path.write_bytes(content)
+    await check_corrupted(path, 'is malformed')
+
+
+async def test_second_hard_state_is_found(tmp_path: Path) -> None:
+    """Nothing shows which of the two has the latest vote."""
+    path = await make(tmp_path / 'node.db')
+    row = records.node_row(replace(STORED.hard_state, current_term=8), 4)
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.execute('PRAGMA ignore_check_constraints = ON')
+        connection.execute('INSERT INTO node VALUES (2, ?, ?, ?, ?, ?, ?, ?, ?, ?)', row)
+    await check_corrupted(path, 'exists twice')
+
+
+async def test_schema_that_is_not_valid_text_is_found(tmp_path: Path) -> None:
+    path = await make(tmp_path / 'node.db')
+    path.write_bytes(path.read_bytes().replace(b'CREATE TABLE log', b'CREATE \xffABLE log'))
+    await check_corrupted(path)
+
+
+@pytest.mark.parametrize('is_damage', [False, True])
+async def test_log_that_cannot_be_read_does_not_count_as_empty(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_damage: bool
+) -> None:
+    """An I/O error is not damage, which would lead the operator to discard the file."""
+
+    class Unreadable(sqlite3.Connection):
+        def execute(self, sql: str, *parameters: Any) -> sqlite3.Cursor:
+            if sql != records.SELECT_LOG:
+                return super().execute(sql, *parameters)
+            if is_damage:  # SQLite's message quotes a damaged schema
+                raise UnicodeDecodeError('utf-8', b'\xff', 0, 1, 'invalid start byte')
+            error = sqlite3.OperationalError('disk I/O error')
+            error.sqlite_errorcode = sqlite3.SQLITE_IOERR_READ
+            raise error
+
+    path = await make(tmp_path / 'node.db')
+    monkeypatch.setattr(sqlite3, 'connect', partial(sqlite3.connect, factory=Unreadable))
+    with pytest.raises(StorageCorrupted if is_damage else StorageFailed):
+        await load(path)
 
 
 async def test_gap_between_snapshot_and_log_is_found(tmp_path: Path) -> None:
@@ -253,6 +308,38 @@ async def test_torn_last_write_is_discarded(tmp_path: Path) -> None:
             assert await commands_in(killed) == 1
 
 
+@pytest.mark.usefixtures('unsynced')
+@pytest.mark.parametrize(('later_writes', 'offset'), [(1, 999), (2, 9)], ids=['page', 'salt'])
+async def test_damage_shortly_before_the_end_of_the_write_ahead_log_is_found(
+    tmp_path: Path, later_writes: int, offset: int
+) -> None:
+    """No checksum covers the salts of a frame, but SQLite ends the log at a wrong one."""
+    killed = killed_after(tmp_path / 'node.db', 5)
+    content = wal_of(killed).read_bytes()
+    frame = written_in(content) - (1 + later_writes) * FRAME
+    wal_of(killed).write_bytes(flipped(content, frame + offset))
+    await check_corrupted(killed, 'later writes follow it')
+
+
+async def test_frame_that_was_read_while_it_was_written_is_not_damage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The previous node ends between the first check of its log and the second."""
+    killed = killed_after(tmp_path / 'node.db', 3)
+    monkeypatch.setattr(reader, 'damaged_frame', Mock(side_effect=[2, None]))
+    assert await commands_in(killed) == 3
+
+
+async def test_old_commit_frame_within_a_torn_write_is_not_damage(tmp_path: Path) -> None:
+    """Only the second frame of the write has replaced one from before the last checkpoint."""
+    killed = killed_after(tmp_path / 'node.db', 1)
+    content = bytearray(wal_of(killed).read_bytes())
+    last = written_in(content) - FRAME
+    content[last - FRAME : last] = flipped(content[last : last + FRAME], 9)  # with another salt
+    wal_of(killed).write_bytes(content)
+    assert await load(killed) is None
+
+
 async def test_frames_of_an_earlier_torn_write_are_not_reported_as_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -325,6 +412,12 @@ async def test_error_says_why_a_path_cannot_be_a_file(tmp_path: Path) -> None:
         await load(tmp_path)
     with pytest.raises(StorageFailed, match=r'nowhere does not exist; create it first'):
         await load(tmp_path / 'nowhere' / 'node.db')
+
+
+async def test_only_a_regular_file_is_opened_for_reading(tmp_path: Path) -> None:
+    """Opening a pipe would block for ever."""
+    with pytest.raises(StorageFailed, match='there is no file'):
+        reader.open_read_only(tmp_path)
 
 
 async def test_empty_file_is_a_new_storage(tmp_path: Path) -> None:

@@ -1,18 +1,20 @@
 """The table `log` of `SQLiteStorage`: the entries of a write share a row."""
 
+import json
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft import Entry, Stored, Write
+from consensual.raft import RELEASE, Entry, Stored, Write
 from consensual.raft.core.log import Command
 from consensual.raft.errors import StorageCorrupted
 from consensual.storage import MemoryStorage
-from consensual.storage.sqlite import schema
+from consensual.storage.sqlite import format_1, schema
 from consensual.storage.sqlite.writer import Database
 from tests.support.sqlite.sqlite_files import (
     ENTRIES,
@@ -116,6 +118,12 @@ def test_kill_at_any_moment_leaves_the_log_before_or_after_a_write(
         assert stored in states[files.acknowledged : files.acknowledged + 2]
 
 
+def test_reset_replaces_a_log_whose_entries_were_all_dropped(tmp_path: Path) -> None:
+    vote = Write(5, replace(HARD_STATE, current_term=8))
+    writes = [*LOG, compaction(10), vote, Write(6, HARD_STATE, 1, [NEW])]
+    assert load(write_all(tmp_path / 'node.db', writes)) == Stored(HARD_STATE, [NEW], None, 1)
+
+
 def test_large_write_is_split_into_several_rows(tmp_path: Path) -> None:
     """A row ends with the entry with which it reaches `LOG_ROW_BYTES`."""
     large = Entry(1, 1.0, Command(1, 1, 1, 'act', 'x' * schema.LOG_ROW_BYTES))
@@ -162,6 +170,48 @@ def test_stored_text_of_entries_does_not_change() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ('is_attached', 'awaits_readmission'), [(False, False), (True, False), (False, True)]
+)
+def test_membership_of_the_node_survives_a_restart(
+    tmp_path: Path, is_attached: bool, awaits_readmission: bool
+) -> None:
+    hard_state = replace(HARD_STATE, is_attached=is_attached, awaits_readmission=awaits_readmission)
+    assert load(write_all(tmp_path / 'node.db', [Write(1, hard_state)])).hard_state == hard_state
+
+
+def test_format_of_the_file_follows_the_protocol_version_of_its_log(tmp_path: Path) -> None:
+    """An earlier release must refuse the file exactly while it cannot understand the log."""
+    path = write_all(tmp_path / 'node.db', LOG)
+    for releases, expected in (
+        ([RELEASE], RELEASE + 1),
+        ([None], RELEASE + 1),
+        ([1], 2),
+        ([2, 1], 2),
+    ):
+        write_all(path, [Write(4, None, 10, [NEW], release=release) for release in releases])
+        with closing(sqlite3.connect(path)) as connection:
+            assert connection.execute('PRAGMA user_version').fetchone() == (expected,)
+
+
+def test_exported_entries_have_their_kinds_and_fields() -> None:
+    entries = [*ENTRIES[:4], NEW]
+    exported = json.loads(msgspec.json.encode([schema.entry_to_json(7, it) for it in entries]))
+    assert [it['kind'] for it in exported[:3]] == ['noop', 'session', 'configuration']
+    assert exported[3] == {
+        'index': 7,
+        'term': 7,
+        'time': 4.75,
+        'kind': 'command',
+        'session': 5,
+        'sequence': 1,
+        'lowest': 1,
+        'action': 'add',
+        'parameters': {'amount': 40},
+    }
+    assert exported[4]['parameters'] == 'new'  # which is not JSON
+
+
 # format 1
 
 
@@ -199,4 +249,40 @@ def test_damage_in_a_file_of_format_1_is_found(tmp_path: Path) -> None:
     path = make_format_1(tmp_path / 'node.db')
     execute(path, 'UPDATE log SET term = 6 WHERE idx = 7')
     with pytest.raises(StorageCorrupted, match='log entry 7 fails its checksum'):
+        load(path)
+
+
+def test_converted_file_keeps_its_log_and_accepts_writes(tmp_path: Path) -> None:
+    path = write_all(make_format_1(tmp_path / 'node.db'), [Write(1, None, 9, [NEW])])
+    assert load(path) == replace(STORED, entries=[*ENTRIES, NEW])
+
+
+def test_conversion_that_fails_leaves_the_log_in_format_1(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_out_of_memory(*_: object) -> None:
+        raise MemoryError
+
+    path = make_format_1(tmp_path / 'node.db')
+    with monkeypatch.context() as patch:
+        patch.setattr(schema, 'log_rows', run_out_of_memory)
+        with pytest.raises(MemoryError):
+            load(path)
+    assert load(path) == STORED
+
+
+def test_file_of_format_1_that_was_never_written_is_converted(tmp_path: Path) -> None:
+    path = make_format_1(tmp_path / 'node.db')
+    for table in 'node', 'log', 'snapshot', 'piece':
+        execute(path, f'DELETE FROM {table}')  # noqa: S608
+    assert load(write_all(path, LOG)) == model_of(LOG)
+
+
+def test_entry_of_an_unknown_kind_is_refused_despite_a_valid_checksum(tmp_path: Path) -> None:
+    path = make_format_1(tmp_path / 'node.db')
+    execute(path, "UPDATE log SET kind = 'unknown' WHERE idx = 8")
+    with closing(sqlite3.connect(path)) as connection:
+        row = connection.execute(format_1.SELECT_LOG).fetchall()[-1]
+    execute(path, 'UPDATE log SET checksum = ? WHERE idx = 8', (schema.checksum(row[:-1]),))
+    with pytest.raises(StorageCorrupted, match='log entry 8 cannot be decoded'):
         load(path)

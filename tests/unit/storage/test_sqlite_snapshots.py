@@ -17,9 +17,13 @@ from consensual.raft import Entry, Write
 from consensual.raft.core.effects import Snapshot
 from consensual.raft.core.log import Command
 from consensual.raft.errors import StorageFailed
+from consensual.raft.records import Address, Founding
 from consensual.storage import SQLiteStorage
+from consensual.storage.sqlite.writer import Database
 from tests.support.sqlite.sqlite_files import (
+    ALICE,
     HARD_STATE,
+    RECONFIGURATION,
     SNAPSHOT,
     append,
     command,
@@ -182,6 +186,72 @@ async def test_reset_deletes_the_snapshot(tmp_path: Path) -> None:
     assert stored is not None
     assert stored.snapshot is None
     assert pieces_in(path) == 0
+
+
+@pytest.mark.usefixtures('unsynced')
+@pytest.mark.parametrize('is_staged', [True, False])
+async def test_snapshot_never_gets_data_that_was_staged_for_another(
+    tmp_path: Path, is_staged: bool
+) -> None:
+    with closing(Database(tmp_path / 'node.db')) as database:
+        database.load()
+        database.write(append(1))
+        assert database.stage_chunk(b'abandoned')
+        data = OTHER
+        if is_staged:
+            assert [database.stage_chunk(data) for _ in range(3)] == [False, False, True]
+        database.write(Write(2, snapshot=snapshot_of(data)))
+    assert await snapshot_in(tmp_path / 'node.db') == snapshot_of(data)
+
+
+@pytest.mark.usefixtures('unsynced')
+@pytest.mark.parametrize(
+    'between',
+    [Write(3, HARD_STATE, 1, [command(1)]), Write(3, snapshot=snapshot_of(b'other'))],
+    ids=['reset', 'snapshot'],
+)
+async def test_staged_data_is_stored_again_if_a_write_has_deleted_it(
+    tmp_path: Path, between: Write
+) -> None:
+    snapshot = snapshot_of(b'staged')
+    with closing(Database(tmp_path / 'node.db')) as database:
+        database.load()
+        database.write(replace(append(1), snapshot=snapshot_of(b'first')))
+        assert database.stage_chunk(snapshot.data)
+        database.write(between)
+        database.write(Write(4, snapshot=snapshot))
+    assert await snapshot_in(tmp_path / 'node.db') == snapshot
+
+
+@pytest.mark.usefixtures('unsynced')
+async def test_staging_frees_the_space_of_earlier_snapshots(tmp_path: Path) -> None:
+    """Otherwise the file would grow with each snapshot, until the disk is full."""
+    with closing(Database(tmp_path / 'node.db')) as database:
+        database.load()
+        database.write(append(1))
+        for _ in range(3):
+            for _ in range(3):
+                database.stage_chunk(OTHER)
+            database.write(Write(2, snapshot=snapshot_of(OTHER)))
+    assert pieces_in(tmp_path / 'node.db') <= 2 * 3
+
+
+@pytest.mark.usefixtures('unsynced')
+async def test_reset_after_a_restart_deletes_the_snapshot(tmp_path: Path) -> None:
+    for write in replace(append(1), snapshot=snapshot_of(b'old')), Write(2, HARD_STATE, 1, []):
+        with closing(Database(tmp_path / 'node.db')) as database:
+            database.load()
+            database.write(write)
+    assert (await load(tmp_path / 'node.db')).snapshot is None
+
+
+@pytest.mark.usefixtures('unsynced')
+async def test_snapshot_keeps_the_mark_of_an_unfinished_bootstrap(tmp_path: Path) -> None:
+    founding = Founding((Address(ALICE.id, ALICE.url),), is_founded=True)
+    snapshot = replace(SNAPSHOT, configuration=replace(RECONFIGURATION, founding=founding))
+    async with loaded(tmp_path / 'node.db') as (storage, _):
+        await storage.write(Write(1, HARD_STATE, snapshot=snapshot, log_start=4))
+    assert await snapshot_in(tmp_path / 'node.db') == snapshot
 
 
 async def test_staging_in_a_closed_storage_is_refused(tmp_path: Path) -> None:

@@ -1,6 +1,8 @@
 """The event loop waits for a small write only while the disk is fast."""
 
+import asyncio
 from pathlib import Path
+from queue import Empty, SimpleQueue
 from threading import Event
 from typing import Any
 
@@ -67,3 +69,34 @@ async def test_disk_that_stalls_delays_the_event_loop_only_once(
         may_write.set()
         await first
         await second
+
+
+async def test_write_that_ends_just_as_the_event_loop_gives_up_is_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class LateQueue(SimpleQueue):
+        def get(self, timeout: float | None = None) -> object:
+            if timeout is not None:
+                job.run()
+                raise Empty
+            return super().get(block=False)
+
+    monkeypatch.setattr(sqlite, 'SimpleQueue', LateQueue)
+    job = sqlite.Job(lambda: 'written', is_awaited=True)
+    job.wait()
+    assert job.future.result() == 'written'
+
+
+async def test_event_loop_runs_while_the_file_is_being_closed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop = asyncio.get_running_loop()
+    close = Database.close
+
+    def close_slowly(database: Database) -> None:
+        monkeypatch.setattr(Database, 'close', close)
+        asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result(LONG / 2)
+        database.close()
+
+    async with loaded(tmp_path / 'node.db'):
+        monkeypatch.setattr(Database, 'close', close_slowly)

@@ -200,6 +200,19 @@ def test_erased_end_of_a_torn_write_is_synced(tmp_path: Path, synced: Synced) ->
     assert written_in(synced[wal_of(killed)]) == end - FRAME
 
 
+@pytest.mark.parametrize('frames_after', [0, 1])
+def test_intact_frames_of_a_torn_write_are_erased_too(
+    tmp_path: Path, synced: Synced, frames_after: int
+) -> None:
+    killed = killed_after(tmp_path / 'node.db', 1)  # a frame each for hard state and entry
+    content = bytearray(wal_of(killed).read_bytes())
+    end = written_in(content)
+    content[end - frames_after * FRAME - 1] ^= 1
+    wal_of(killed).write_bytes(content)
+    assert load(killed) is None
+    assert written_in(synced[wal_of(killed)]) == end - 2 * FRAME
+
+
 @pytest.mark.skipif(not Path('/proc/thread-self/io').exists(), reason='needs the counters of Linux')
 def test_small_write_counts_as_a_few_pages(tmp_path: Path) -> None:
     def count_bytes() -> int:
