@@ -356,3 +356,14 @@ def test_dropped_replica_returns_with_its_log_in_the_same_term():
     assert (core.role, core.terms) == ('follower', [1, 1, 2])
     hard_state = core.disk.hard_state
     assert (hard_state.is_attached, hard_state.awaits_readmission) == (True, False)
+
+
+def test_delayed_removal_applies_to_a_replica_that_has_found_its_disk_again():
+    """The leader must forget r2, or it would tell the caller that a new node has replaced r1."""
+    core = leader_refused_by_r2()
+    core.answer_inquire('r', is_empty=False, cluster_id=CLUSTER, program=PROGRAM)
+    core.send_heartbeats(HEARTBEAT, 'b', 'c', 'r')
+    removal = ChangeMembership(core.to_itself(), 'detach', detach=['r'], incarnations=['r1'])
+    assert isinstance(core.ask(removal), Accepted)
+    core.acknowledge_all('b', 'c', 'r')
+    assert core.state.configuration == configuration('abc')
