@@ -18,10 +18,19 @@ from consensual.raft.core.messages import (
     RequestPreVote,
     RequestVote,
     VoteReply,
+    WriteInProgress,
 )
 from consensual.raft.errors import InvariantViolated
 from tests.support.core import Core, follower_core, leader_core, settled_leader
-from tests.support.core_values import acknowledge, append_entries, log_of, request_vote, route, vote
+from tests.support.core_values import (
+    ELECTION_TIMEOUT,
+    acknowledge,
+    append_entries,
+    log_of,
+    request_vote,
+    route,
+    vote,
+)
 
 
 def slow_core(terms=(1,), **options) -> Core:
@@ -300,3 +309,22 @@ def test_reply_that_reveals_nothing_new_is_sent_without_a_write():
     assert core.ask(append_entries(term=1, prev=(1, 1))) == acknowledge(
         append_entries(term=1, prev=(1, 1))
     )
+
+
+def test_stalled_disk_of_a_learner_does_not_block_the_promotion_of_another():
+    """After a stall of its own, the leader waits for a sign of life from d, but not for a write."""
+    core = settled_leader()
+    core.attach('de')
+    for id_ in 'de':
+        core.answer_inquire(id_)
+    core.acknowledge_all('b', 'c', 'd')
+    assert len(core.state.configuration.learners) == 2
+    durable = core.state.log.last_index
+    core.propose('x')
+    core.clock.now += 2 * ELECTION_TIMEOUT
+    for _ in range(20):
+        core.send_heartbeats(0, 'b', 'c', 'e')
+        for request in core.drain(AppendEntries, 'd'):
+            reply = WriteInProgress(request.route.reply_route(), request.number, durable)
+            core.reply(request, reply)
+    assert 'e' in {voter.id for voter in core.state.configuration.voters}

@@ -414,3 +414,16 @@ def test_rollback_after_a_compaction_keeps_the_committed_replicas():
     core.compact()
     core.ask(append_entries(term=2, prev=(10, 1), entries=log_of([2] * 11)[10:], commit=11))
     assert core.compact().configuration.configuration == with_replicas('abc', 'r')
+
+
+def test_replicas_that_come_and_go_do_not_fill_the_memory():
+    """The node forgets their changes when it compacts them."""
+    core = SnapshotCore('a', stored('a'))
+    known = []
+    for index in range(1, 41):
+        members = with_replicas('abc', 'r' if index % 2 else '')
+        entries = [Entry(1, 0.0, Reconfiguration(members, request=REPLICA_CHANGE))]
+        core.ask(append_entries(term=1, prev=(index, 1), entries=entries, commit=index + 1))
+        core.compact()
+        known.append(len(core.state.configurations))
+    assert max(known[20:]) <= max(known[:20])

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from consensual.raft.core import snapshots
 from consensual.raft.core.events import RequestFailed
 from consensual.raft.core.messages import AppendEntries, InstallSnapshot
 from tests.support.core_snapshots import (
@@ -102,6 +103,13 @@ def test_later_transfer_gets_only_what_is_left_of_the_budget():
     assert max(transfers.reply('d') for _ in range(4)) == 128
     transfers.begin('e')
     assert [transfers.reply('e') for _ in range(4)] == [16, 32, 64, 64]
+
+
+def test_transfer_begins_with_one_chunk_if_the_budget_is_used_up(monkeypatch):
+    monkeypatch.setattr(snapshots, 'TOTAL_BUDGET', 1)
+    transfers = transfer_to_d()
+    transfers.begin('e')
+    assert [len(transfers.in_flight[peer]) for peer in 'de'] == [8, 1]
 
 
 @pytest.mark.parametrize('is_reliable', [False, True])
