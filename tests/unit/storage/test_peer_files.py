@@ -1,6 +1,7 @@
 """A peer's file that no node uses is stray if it may hold commands. It prevents a bootstrap."""
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -13,8 +14,10 @@ from tests.support.sqlite.sqlite_files import (
     RECONFIGURATION,
     SNAPSHOT,
     close,
+    execute,
     load,
     loaded,
+    make,
     wal_of,
 )
 from tests.unit.storage.killed_files import killed_after
@@ -69,3 +72,32 @@ async def test_file_without_its_write_ahead_log_is_stray(tmp_path: Path) -> None
     killed = killed_after(tmp_path / 'peer.db', 3)
     wal_of(killed).unlink()
     assert await is_stray(killed)
+
+
+async def test_file_in_use_is_not_stray_and_is_opened_only_by_sqlite(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On POSIX systems, closing it otherwise would release the lock of a peer in this process."""
+    file = await make(tmp_path / 'peer.db')
+    open_file = Path.open
+
+    def open_other_file(path: Path, *arguments: Any, **options: Any) -> object:
+        assert path != file
+        return open_file(path, *arguments, **options)
+
+    async with loaded(file):
+        monkeypatch.setattr(Path, 'open', open_other_file)
+        assert not await is_stray(file)
+
+
+async def test_file_with_a_damaged_schema_is_stray(tmp_path: Path) -> None:
+    file = await make(tmp_path / 'peer.db')
+    file.write_bytes(file.read_bytes().replace(b'CREATE TABLE log', b'CREATE \xffABLE log'))
+    assert await is_stray(file)
+
+
+async def test_file_whose_log_has_lost_its_keys_is_stray(tmp_path: Path) -> None:
+    file = await make(tmp_path / 'peer.db')
+    execute(file, 'ALTER TABLE log RENAME TO intact')
+    execute(file, 'CREATE TABLE log AS SELECT NULL AS last, entries, checksum FROM intact')
+    assert await is_stray(file)

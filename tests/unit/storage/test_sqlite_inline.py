@@ -7,6 +7,7 @@ from threading import Event, current_thread, main_thread
 
 import pytest
 import pytest_asyncio
+from msgspec.structs import replace
 
 from consensual.raft import Write
 from consensual.raft.errors import StorageFailed
@@ -15,7 +16,7 @@ from consensual.storage.sqlite import storage as sqlite
 from consensual.storage.sqlite import writer
 from consensual.storage.sqlite.reader import CHECKPOINT_FRAMES
 from consensual.storage.sqlite.writer import Database
-from tests.support.sqlite.sqlite_files import close, loaded, make
+from tests.support.sqlite.sqlite_files import SNAPSHOT, close, loaded, make
 from tests.support.waiting import until
 from tests.unit.storage.timed_writes import LONG, write_of
 
@@ -155,3 +156,26 @@ async def test_no_write_follows_one_that_a_signal_has_interrupted(
             disk.storage.write(write)
     with pytest.raises(StorageFailed, match='KeyboardInterrupt'):
         await disk.storage.write(write)
+
+
+async def test_snapshot_is_not_written_inline_with_a_small_entry(disk: Disk) -> None:
+    """A large one would stop the heartbeats."""
+    await disk.storage.write(replace(write_of(next(disk.indexes)), snapshot=SNAPSHOT))
+    assert not disk.inline[-1]
+
+
+async def test_event_loop_does_not_wait_for_a_checkpoint(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_finish = Event()
+
+    def stall(_: Database) -> None:
+        may_finish.wait(LONG)
+        may_finish.set()
+
+    monkeypatch.setattr(Database, 'checkpoint_if_due', stall)
+    await disk.append('1' * 1000)
+    writing = disk.storage.write(write_of(next(disk.indexes)))
+    assert not may_finish.is_set()
+    may_finish.set()
+    await writing

@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+import tracemalloc
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -16,7 +17,7 @@ from consensual.raft.records import STREAMED_SIZE, Snapshot, SnapshotData, Write
 from consensual.storage.sqlite import writer
 from consensual.storage.sqlite.reader import Reader
 from consensual.storage.sqlite.writer import Database
-from tests.support.sqlite.sqlite_files import HARD_STATE, SNAPSHOT
+from tests.support.sqlite.sqlite_files import HARD_STATE, SNAPSHOT, wal_of
 from tests.unit.storage.kill_points import load
 
 pytestmark = pytest.mark.usefixtures('unsynced')
@@ -109,3 +110,27 @@ def test_forked_process_cannot_read_the_data(
         patch.setattr(os, 'getpid', lambda: child)
         with pytest.raises(StorageFailed, match='fork'):
             bytes(snapshot.data)
+
+
+def test_write_ahead_log_does_not_grow_with_the_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The disk would need room for another copy of the data."""
+    monkeypatch.setattr(writer, 'BULK_CHUNKS', 1)
+    monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', 10)
+    monkeypatch.setattr(writer, 'preallocate_wal', lambda _: None)
+    data = SnapshotData(len(DATA), lambda number: DATA[number * CHUNK : (number + 1) * CHUNK])
+    with closing(Database(tmp_path / 'node.db')) as database:
+        database.load()
+        database.write(Write(1, HARD_STATE, snapshot=replace(LARGE, data=data), log_start=4))
+        assert wal_of(tmp_path / 'node.db').stat().st_size < len(DATA) / 2
+
+
+def test_load_never_holds_all_of_the_data_in_memory(database: Database) -> None:
+    tracemalloc.start()
+    try:
+        load_streamed(database)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < len(DATA)

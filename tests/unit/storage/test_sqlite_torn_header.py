@@ -3,13 +3,15 @@
 By then, a checkpoint has copied all frames of the log into the main file, so nothing is lost.
 """
 
+import struct
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
-from consensual.storage.sqlite import writer
+from consensual.storage.sqlite import wal, writer
 from consensual.storage.sqlite.writer import Database
 from tests.support.sqlite.sqlite_files import append, count_commands
 from tests.unit.storage.kill_points import Files, Recorder, recorded
@@ -109,3 +111,27 @@ def test_second_power_cut_can_tear_the_header_after_the_first_one_has_torn_a_fra
     assert len(states) > 10
     for state in states:
         check(state, copy)
+
+
+def big_endian_checksum(content: bytes) -> bytes:
+    """See https://sqlite.org/fileformat2.html#checksum_algorithm."""
+    first = second = 0
+    for even, odd in struct.iter_unpack('>2I', content):
+        first = (first + even + second) % 2**32
+        second = (second + odd + first) % 2**32
+    return struct.pack('>2I', first, second)
+
+
+def test_torn_header_is_restored_on_a_big_endian_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    salts = b'saltSALT'
+    header = struct.pack('>4I', 0x377F0683, 3007000, 4096, 7) + salts
+    commit = struct.pack('>2I', 1, 1)
+    page = bytes(range(256)) * 16
+    frame = commit + salts + big_endian_checksum(header + commit + page) + page
+    log = tmp_path / 'node.db-wal'
+    log.write_bytes(header + bytes(8) + frame)
+    monkeypatch.setattr(wal, 'sys', SimpleNamespace(byteorder='big'))
+    wal.restore_header(log, len(page))
+    assert log.read_bytes() == header + big_endian_checksum(header) + frame

@@ -227,3 +227,15 @@ def test_small_write_counts_as_a_few_pages(tmp_path: Path) -> None:
         for number in range(2, 102):
             database.write(append(number))
         assert (count_bytes() - before) / 100 < 8 * os.sysconf('SC_PAGE_SIZE')
+
+
+@pytest.mark.skipif(os.name != 'posix', reason='only POSIX systems sync directories')
+def test_sync_of_a_directory_leaks_no_descriptor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A process that saves backups regularly would run out of them."""
+    descriptors = []
+    monkeypatch.setattr('consensual.storage.sqlite.files.sync', descriptors.append)
+    sync_directory(tmp_path)
+    with pytest.raises(OSError, match=os.strerror(errno.EBADF)):
+        os.fstat(descriptors[0])
