@@ -355,6 +355,13 @@ def test_outdated_hint_does_not_take_the_leader_back_before_acknowledged_entries
     assert core.sent(AppendEntries, 'b').prev_log_index == 13
 
 
+def test_new_leader_goes_back_only_as_far_as_the_hint():
+    core = leader_core([1, 1, 1, 1])
+    probe = core.sent(AppendEntries, 'b')
+    core.reply(probe, reject(probe, hint=(3, 1)))
+    assert core.sent(AppendEntries, 'b').prev_log_index == 3
+
+
 def test_removed_leader_refuses_commands_while_it_informs_the_others():
     """It hands over when its whole log is committed, which new commands would keep delaying."""
     core = settled_leader()
