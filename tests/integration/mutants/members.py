@@ -69,7 +69,11 @@ MEMBERS = (
             '        if False:',
         ),
         'a truncated configuration is rolled back (§6)',
-        200,
+        300,
+        killed_by=(
+            'tests/unit/raft/paper/test_6_joint_consensus.py',
+            'test_truncated_configuration_is_rolled_back',
+        ),
     ),
     Mutant(
         'leaves_joint_before_it_is_committed',
