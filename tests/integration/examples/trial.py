@@ -82,6 +82,7 @@ class Trial:
         """Stand in for the user's own code, which takes this long unless it raises or hangs."""
         self.callbacks += 1
         if self.callback_fault == 'raises':
+            self.has_callback_raised = True
             raise ConnectionError('the callback has failed')
         if self.callback_fault == 'hangs':
             await asyncio.Event().wait()
@@ -111,6 +112,7 @@ class Trial:
         self.lines: list[Line] = []
         self.breaches: list[str] = []
         self.callbacks = 0
+        self.has_callback_raised = False
         self.callback_fault = ''
         self.programs: dict[str, Any] = {}  # the latest call of `main` or `use` in each process
         self.modules: dict[str, Any] = {}

@@ -307,7 +307,7 @@ def cancel_repeatedly(scene, outage):
         if reader.seen != reader.expected:
             scene.failures.append((name, f'it yielded {reader.seen}, not {reader.expected}'))
     simulation.run(CLEANUP_TIME)
-    if left := _count_tasks(simulation) - idle_tasks:
+    if left := _count_leaked_tasks(simulation, idle_tasks):
         scene.failures.append(('all', f'tasks are left on the nodes: {dict(left)}'))
     scene.begin(survivor, scene.other)
 
@@ -319,6 +319,12 @@ async def _call_impatiently(at, row, random):
             async with asyncio.timeout(draw_patience(random)):
                 await row.call(at, body)
         await asyncio.sleep(random.uniform(0, 0.5))
+
+
+def _count_leaked_tasks(simulation, idle_tasks):
+    if _count_tasks(simulation) - idle_tasks:
+        simulation.run(0.01)  # a message in flight has a task too, until its reply arrives
+    return _count_tasks(simulation) - idle_tasks
 
 
 def _count_tasks(simulation):
