@@ -28,6 +28,7 @@ from tests.support.cluster import (
     cut,
     delay,
     delay_reply,
+    hang,
     lose_reply,
     names_of,
     url_of,
@@ -132,7 +133,7 @@ async def test_refusal_after_an_unanswered_request_raises_outcome_unknown() -> N
     """A leader can refuse a repeated request while the first one is still on its way.
 
     The first request of b arrives after five election timeouts. The second one is refused, because
-    the leader is attaching d. When the first one arrives, the leader attaches e after all.
+    of another attachment of e, which fails. When the first one arrives, e is attached after all.
     """
     requests = 0
 
@@ -153,16 +154,15 @@ async def test_refusal_after_an_unanswered_request_raises_outcome_unknown() -> N
             await deliver()
 
         cluster.network.add(delay_first_request, sender='b', kinds=[MessageKind.CHANGE_MEMBERSHIP])
-        # Attaching d takes so long that the second request of b arrives meanwhile.
-        cluster.network.add(
-            delay(0.9 * ELECTION_TIMEOUT), receiver='d', kinds=[MessageKind.INQUIRE]
-        )
+        # Another attachment of e waits for d, and the second request of b arrives meanwhile.
+        cluster.network.add(hang, receiver='d')
         call = asyncio.create_task(cluster['b'].operations.attach_nodes(urls_of('e')))
         await asyncio.sleep(0.8 * ELECTION_TIMEOUT)
-        other = asyncio.create_task(cluster['a'].attach_nodes(urls_of('d')))
+        other = asyncio.create_task(cluster['a'].attach_nodes(urls_of('de')))
         with pytest.raises(OutcomeUnknown):
             await call
-        assert await other is None
+        assert 'nothing was changed' in await other
+        assert 'e' not in names_of(cluster['a'].status.voters)
         await cluster.until(lambda: 'e' in names_of(cluster['a'].status.voters))
 
 
