@@ -3,7 +3,7 @@
 It has these scenarios:
 
 - `cluster`: Raft under random faults, with `stress`, `late_messages`, `replica_faults`,
-  `lasting_faults`, `compound_faults` and a `streaming_disk`;
+  `lasting_faults`, `compound_faults`, `stragglers` and a `streaming_disk`;
 - `deployment`: nodes, clients, collections, locks and jobs; or locks and jobs on the key-value
   store. `workload` has the callers, which write a `journal`. `judge` reads only that and the final
   state, so all three serve real processes, too;
