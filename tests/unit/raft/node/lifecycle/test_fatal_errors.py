@@ -5,13 +5,16 @@ from typing import Any
 
 import pytest
 
+from consensual.raft import MessageKind
 from consensual.raft.errors import InvariantViolated, ProcessorFailed
 from consensual.raft.interfaces import MachineHooks
 from consensual.storage import MemoryStorage
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, cut
 from tests.support.ledger import Ledger
 from tests.support.marks import in_virtual_time
 from tests.support.storages import Gate
+from tests.unit.raft.node.callers import start
+from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
 pytestmark = in_virtual_time
 
@@ -146,3 +149,59 @@ async def test_command_that_asks_for_too_much_memory_fails_alone(is_async: bool)
         with pytest.raises(ProcessorFailed, match='MemoryError'):
             await cluster['a'].execute('pad', 10**18)
         assert await cluster['b'].execute('pad', 1) == 1
+
+
+async def test_confirmed_read_does_not_see_a_command_that_has_stopped_the_node() -> None:
+    """The read waits for one command. The next one fails before the reader's task continues."""
+    ledger = Ledger()
+
+    def give_up(_: Any) -> None:
+        ledger.add('half')
+        raise InvariantViolated('cannot continue')
+
+    async def pause(_: Any) -> None:
+        """Return without yielding to the event loop."""
+
+    processors = {'give up': give_up, 'pause': pause}
+    async with NodeCluster('a', state_machine=ledger, processors=processors) as cluster:
+        node = cluster['a']
+        ledger.gate.clear()
+        commands = [await start(node.enqueue(name)) for name in ('add when open', 'pause')]
+        read = await start(node.query('entries'))
+        commands.append(await start(node.enqueue('give up')))
+        ledger.gate.set()
+        with pytest.raises(InvariantViolated, match='cannot continue'):
+            await read
+        await asyncio.gather(*commands)
+
+
+@pytest.mark.parametrize('reader', ['query', 'backup'])
+async def test_waiting_reader_does_not_see_the_state_after_a_failed_migration(reader: str) -> None:
+    """The node receives the last entry that the reader needs together with the activation."""
+
+    async def migrate() -> None:
+        ledger.add('half')
+        await asyncio.sleep(HEARTBEAT)
+        raise MemoryError
+
+    def use(program: Any, *, is_restoring: bool) -> Any:
+        return migrate() if not is_restoring and 'new' in program.changes else None
+
+    class FailingLedger(Ledger):
+        consensual_hooks = MachineHooks(use=use)
+
+    ledger = FailingLedger()
+    async with SnapshottingCluster('abc', snapshot_every=1000) as cluster:
+        node = cluster.recover('c', state_machine=ledger, changes=['new'])
+        await node.ensure_linearizable()
+        cluster.network.add(cut, receiver='c', kinds=[MessageKind.APPEND_ENTRIES])
+        await cluster['a'].execute('add', 'before')
+        read = await start(
+            node.query('entries', timeout=60) if reader == 'query' else node.operations.back_up()
+        )
+        for name in 'ab':
+            await cluster.recover(name, changes=['new']).start()
+        await cluster.until(lambda: 'new' in cluster['a'].status.in_use)
+        cluster.network.heal()
+        with pytest.raises(InvariantViolated, match='could not be migrated'):
+            await read
