@@ -381,3 +381,46 @@ def test_answer_that_was_not_read_is_discarded() -> None:
 @pytest.mark.parametrize('parties', [1, 2])
 def test_method_at_the_caller_can_ask_for_the_protocol_version(parties: int) -> None:
     check_commands(lambda: Barrier(parties), [('wait',)])
+
+
+CLOCK_OF_32_BITS = """
+import sys, time
+
+def localtime(seconds=None, convert=time.localtime):
+    if seconds is not None and seconds > sys.maxsize:
+        raise OverflowError('timestamp out of range for platform time_t')
+    return convert(seconds)
+
+sys.maxsize, time.localtime = 2**31 - 1, localtime
+"""
+YEAR_AT_IMPORT = """
+import time
+from dataclasses import dataclass
+from consensual import command
+from consensual.testing import check_commands
+
+YEAR = time.localtime().tm_year
+
+@dataclass
+class Footer:
+    year: int = 0
+
+    @command
+    def set(self, year: int) -> None:
+        self.year = year or time.localtime().tm_year
+
+if __name__ == '__main__':
+    check_commands(Footer, [('set', 2000)])
+    print('checked')
+    check_commands(Footer, [('set', 0)])
+"""
+
+
+@pytest.mark.more
+def test_clock_of_the_other_host_differs_but_fits_into_32_bits(tmp_path: Path) -> None:
+    """Only the other processes start with the script's folder in their path."""
+    (tmp_path / 'sitecustomize.py').write_text(CLOCK_OF_32_BITS, encoding='utf-8')
+    (tmp_path / 'script.py').write_text(YEAR_AT_IMPORT, encoding='utf-8')
+    done = run_python('script.py', folder=tmp_path)
+    assert done.stdout == 'checked\n', done.stderr
+    assert 'let the caller pass the time' in done.stderr
