@@ -16,6 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
+          persist-credentials: false
           fetch-depth: 0 # tests run the code of the previous release
       # Some tests run a cluster on two versions of Python.
       - uses: actions/setup-python@v7
@@ -47,6 +48,8 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
       - run: python3 .ci/platforms.py --no-skip free-threaded
   django:
@@ -54,6 +57,8 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
       # The job `tests` skips this file, because the lock file has Django 5.
       - run: python3 .ci/platforms.py --no-skip newest -- tests/system/frameworks/test_django_tasks.py
@@ -72,6 +77,8 @@ jobs:
         shell: pwsh
     steps:
       - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
       - uses: actions/setup-python@v7
         with:
           python-version: ${{ matrix.python }}

@@ -135,3 +135,15 @@ def test_other_yaml_files_are_valid() -> None:
     """No other test reads these files."""
     assert load_yaml(ROOT / '.github' / 'ISSUE_TEMPLATE' / 'config.yml')['blank_issues_enabled']
     assert load_yaml(ROOT / 'deploy' / 'alerts.yml')['groups']
+
+
+def test_checkouts_of_the_workflows_keep_no_credentials():
+    """Later steps run the code of other packages, which could read the token."""
+    settings = {
+        step.get('with', {}).get('persist-credentials')
+        for path in (ROOT / '.github' / 'workflows').glob('*.yml')
+        for job in load_yaml(path)['jobs'].values()
+        for step in job['steps']
+        if step.get('uses', '').startswith('actions/checkout@')
+    }
+    assert settings == {False}
