@@ -38,7 +38,9 @@ def member(id_: str, life: int = 1) -> Member:
     return Member(id_, f'memory://{id_}', f'{id_}{life}')
 
 
-def configuration(voters: str, outgoing: str = '', learners: str = '') -> Configuration:
+def configuration(
+    voters: str, outgoing: str = '', learners: str = '', replicas: Sequence[str] = ''
+) -> Configuration:
     """Return a configuration; each letter is the name of a node.
 
     outgoing: the voters of the old configuration, during joint consensus (§6).
@@ -47,6 +49,7 @@ def configuration(voters: str, outgoing: str = '', learners: str = '') -> Config
         tuple(map(member, voters)),
         outgoing=tuple(map(member, outgoing)),
         learners=tuple(map(member, learners)),
+        replicas=tuple(map(member, replicas)),
     )
 
 

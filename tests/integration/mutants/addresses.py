@@ -3,7 +3,7 @@
 from tests.integration.mutants.mutant import Edit, Mutant
 
 STATE, ADDRESSES, BOOTSTRAP = 'core/state.py', 'core/addresses.py', 'core/bootstrap.py'
-CORE_TESTS = 'tests/unit/raft/core/test_addresses.py'
+CORE_TESTS = 'tests/unit/raft/core/membership/test_addresses.py'
 NODE_TESTS = 'tests/unit/raft/node/membership/test_addresses.py'
 BOOTSTRAP_TESTS = 'tests/unit/raft/node/membership/test_bootstrap.py'
 START_TESTS = 'tests/unit/objects/upgrades/test_activation_at_start.py'

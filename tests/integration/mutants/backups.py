@@ -2,7 +2,7 @@
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-SOLO, SOLO_TESTS = 'core/solo.py', 'tests/unit/raft/core/test_solo.py'
+SOLO, SOLO_TESTS = 'core/solo.py', 'tests/unit/raft/core/membership/test_solo.py'
 
 BACKED_UP = (
     Mutant(

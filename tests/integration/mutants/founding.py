@@ -5,7 +5,7 @@ from tests.integration.mutants.mutant import Edit, Mutant
 FOUNDING, LEARNERS, MEMBERSHIP = 'core/bootstrap.py', 'core/learners.py', 'core/membership.py'
 DEPARTURE = 'core/departure.py'
 TEST, NODE_TEST = (
-    'tests/unit/raft/core/test_bootstrap.py',
+    'tests/unit/raft/core/membership/test_bootstrap.py',
     'tests/unit/raft/node/membership/test_bootstrap.py',
 )
 

@@ -68,7 +68,7 @@ RETAINED = (
         'a configuration does not grow with the number of earlier members',
         0,
         killed_by=(
-            'tests/unit/raft/core/test_detached_nodes.py',
+            'tests/unit/raft/core/membership/test_detached_nodes.py',
             'test_node_that_was_detached_first_is_forgotten',
         ),
     ),

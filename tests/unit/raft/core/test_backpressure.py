@@ -1,5 +1,6 @@
 """The log of each member stays bounded, without stopping the cluster (docs/design.md §4)."""
 
+import pytest
 from msgspec.structs import replace
 
 from consensual.raft.core.events import CompactionChanged, SnapshotTaken
@@ -22,7 +23,6 @@ from tests.support.core_values import (
     append_entries,
     command,
     configuration,
-    member,
     route,
     stored,
 )
@@ -146,8 +146,20 @@ def test_full_voter_gets_no_entries_for_its_own_removal():
 
 def test_full_replica_gets_no_entries_for_a_membership_change():
     """No majority depends on it."""
-    core = leader_core(configurations={1: replace(configuration('abc'), replicas=(member('r'),))})
+    core = leader_core(configurations={1: configuration('abc', replicas='r')})
     core.acknowledge_all('b', 'c')
     reply_as_full(core, 'r')
     assert isinstance(core.detach('c'), Accepted)
     assert reply_as_full(core, 'r') == []
+
+
+@pytest.mark.parametrize(('removed', 'remaining'), [('b', 'a'), ('a', 'b')])
+def test_voter_of_either_group_gets_the_entries_of_a_change_despite_a_full_log(removed, remaining):
+    """C_old,new cannot be committed without b, so the change would never end."""
+    core = settled_leader('ab')
+    core.time_out()
+    request = core.sent(AppendEntries, 'b')
+    core.reply(request, replace(acknowledge(request), pressure=Pressure.FULL))
+    core.detach(removed)
+    core.acknowledge_all('b')
+    assert core.state.configuration == configuration(remaining)

@@ -29,10 +29,11 @@ from consensual.raft.core.snapshots import is_due
 from consensual.raft.core.state import PeerFile
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import ProgramOutdated, StorageCorrupted
-from tests.support.core import Core
+from tests.support.core import Core, follower_core
 from tests.support.core_snapshots import SMALL, SnapshotCore, snapshot_of, stored_with
 from tests.support.core_values import (
     CLUSTER,
+    ELECTION_TIMEOUT,
     address,
     append_entries,
     configuration,
@@ -92,6 +93,15 @@ def test_interrupted_bootstrap_accepts_no_command_until_its_end_is_committed():
     assert isinstance(core.propose('x'), Refused)
     core.acknowledge_all('b')
     assert isinstance(core.propose('x'), Accepted)
+
+
+def test_only_the_first_election_after_a_start_separates_old_entries_from_new_ones():
+    """The driver distrusts a command's failure only if the command may predate the start."""
+    core = follower_core([1]).win('b')
+    core.send_heartbeats(2 * ELECTION_TIMEOUT)
+    core.win('b')
+    first = core.entries[1]
+    assert core.state.first_contact == (first.term, first.time)
 
 
 # starting again after a reset

@@ -36,7 +36,6 @@ from tests.support.core_values import (
     command,
     configuration,
     log_of,
-    member,
     reject,
     route,
     stored,
@@ -377,7 +376,7 @@ def test_removed_leader_refuses_commands_while_it_informs_the_others():
 
 def upgraded_leader() -> Core:
     """Return core a, which leads b, c and the replica r. It has a flag that is not active yet."""
-    members = replace(configuration('abc'), replicas=(member('r'),))
+    members = configuration('abc', replicas='r')
     entry = Entry(1, 0.0, Reconfiguration(members, program=Program()))
     settings = replace(SETTINGS, program=Program(changes=('flag',)))
     core = Core('a', replace(stored('a'), entries=[entry]), settings=settings).win('b')

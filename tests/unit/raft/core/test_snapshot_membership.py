@@ -389,16 +389,11 @@ def test_learner_whose_promotion_a_snapshot_overwrites_does_not_campaign(positio
 # replicas
 
 
-def with_replicas(voters: str, replicas: str) -> Configuration:
-    """Return a configuration; each letter is the name of a node."""
-    return replace(configuration(voters), replicas=tuple(map(member, replicas)))
-
-
 def test_voter_that_learns_of_its_demotion_from_a_snapshot_does_not_campaign():
     """The node still knows the earlier configuration, in which it was a voter."""
     core = SnapshotCore('a', stored('a'))
     assert campaigns(core)
-    snapshot = snapshot_of(index=9, position=(5, 1), change=with_replicas('bc', 'a'))
+    snapshot = snapshot_of(index=9, position=(5, 1), change=configuration('bc', replicas='a'))
     for chunk in pieces_of(snapshot, term=3):
         core.ask(chunk)
     assert not campaigns(core)
@@ -408,12 +403,12 @@ def test_rollback_after_a_compaction_keeps_the_committed_replicas():
     """§6: entry 2 added r, and is compacted. Entry 11 adds s, and is overwritten."""
     entries = log_of([1] * 11)
     for index, replicas in (2, 'r'), (11, 'rs'):
-        change = Reconfiguration(with_replicas('abc', replicas), request=REPLICA_CHANGE)
+        change = Reconfiguration(configuration('abc', replicas=replicas), request=REPLICA_CHANGE)
         entries[index - 1] = Entry(1, 0.0, change)
     core = SnapshotCore('a', replace(stored('a'), entries=entries), commit_index=10)
     core.compact()
     core.ask(append_entries(term=2, prev=(10, 1), entries=log_of([2] * 11)[10:], commit=11))
-    assert core.compact().configuration.configuration == with_replicas('abc', 'r')
+    assert core.compact().configuration.configuration == configuration('abc', replicas='r')
 
 
 def test_replicas_that_come_and_go_do_not_fill_the_memory():
@@ -421,7 +416,7 @@ def test_replicas_that_come_and_go_do_not_fill_the_memory():
     core = SnapshotCore('a', stored('a'))
     known = []
     for index in range(1, 41):
-        members = with_replicas('abc', 'r' if index % 2 else '')
+        members = configuration('abc', replicas='r' if index % 2 else '')
         entries = [Entry(1, 0.0, Reconfiguration(members, request=REPLICA_CHANGE))]
         core.ask(append_entries(term=1, prev=(index, 1), entries=entries, commit=index + 1))
         core.compact()

@@ -89,12 +89,3 @@ def test_timeouts_of_different_servers_differ():
     """Each server draws its own random timeout (§5.2)."""
     deadlines = {Core(id_, stored(id_)).deadline for id_ in 'abcde'}
     assert len(deadlines) == 5
-
-
-def test_only_the_first_election_after_a_start_separates_old_entries_from_new_ones():
-    """The driver distrusts a command's failure only if the command may predate the start."""
-    core = follower_core([1]).win('b')
-    core.send_heartbeats(2 * ELECTION_TIMEOUT)
-    core.win('b')
-    first = core.entries[1]
-    assert core.state.first_contact == (first.term, first.time)

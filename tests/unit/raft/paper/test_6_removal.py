@@ -17,12 +17,10 @@ from consensual.raft.core.messages import (
     RequestPreVote,
     TimeoutNow,
 )
-from consensual.raft.core.progress import LARGE
 from tests.support.core import Core, follower_core, settled_leader
 from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ELECTION_TIMEOUT,
-    HEARTBEAT,
     acknowledge,
     address,
     append_entries,
@@ -102,24 +100,6 @@ def test_removed_leader_transfers_its_leadership():
     assert request.route.receiver in 'bc'
     assert request.term == core.state.current_term
     assert core.propose('x') == Refused(Reason.BUSY), 'it accepts no commands during the transfer'
-
-
-def test_removed_leader_commits_its_last_command_before_it_hands_over():
-    """The next leader will send it nothing, so its caller would never learn the outcome."""
-    core = settled_leader()
-    core.begin_to_detach('a')
-    for request in core.drain(AppendEntries):  # C_old,new
-        core.reply(request, acknowledge(request))
-    new_configuration = core.drain(AppendEntries)
-    core.propose('x' * LARGE)
-    slow = core.sent(AppendEntries, 'c')  # heartbeats overtake this large message
-    core.requests[:0] = new_configuration
-    core.acknowledge_all('b', 'c')
-    core.send_heartbeats(HEARTBEAT, 'b', 'c')
-    assert core.drain(TimeoutNow) == []
-    core.reply(slow, acknowledge(slow))
-    assert core.applied[-1][1] == slow.entries[-1]
-    assert core.drain(TimeoutNow)
 
 
 def test_removed_leader_detaches_and_another_node_leads():
@@ -439,31 +419,3 @@ def test_candidate_whose_configuration_can_never_be_committed_is_informed():
         assert core.ask(superseded) == Refused(Reason.REMOVED)
     possible = request_vote(sender='d', term=9, last=(3, 3), position=(3, 3))
     assert core.ask(possible).granted
-
-
-# A removal that has had to wait names the incarnations that its caller meant (docs/design.md §4).
-
-
-def removal_of(id_: str, incarnation: str) -> ChangeMembership:
-    """Return the request of a caller on node a to remove only that incarnation of a node."""
-    return ChangeMembership(route('a', 'a'), 'detach', detach=[id_], incarnations=[incarnation])
-
-
-def test_delayed_removal_spares_a_member_that_has_replaced_the_node():
-    assert settled_leader().ask(removal_of('c', 'c0')).reason == 'UnknownMember'
-
-
-def test_delayed_removal_spares_a_new_node_that_replies_in_place_of_the_member():
-    core = settled_leader()
-    core.time_out()
-    core.reply(core.sent(AppendEntries, 'c'), Refused(Reason.INCARNATION, 'c2'))
-    assert core.ask(removal_of('c', 'c1')).reason == 'UnknownMember'
-
-
-def test_delayed_removal_is_accepted_while_another_member_is_being_readmitted():
-    core = settled_leader('abcd')
-    core.time_out()
-    core.reply(core.sent(AppendEntries, 'c'), Refused(Reason.INCARNATION, 'c2'))
-    core.send_heartbeats(HEARTBEAT, 'b', 'd')
-    assert core.sent(Inquire, 'c').incarnation_to_replace == 'c2'
-    assert isinstance(core.ask(removal_of('d', 'd1')), Accepted)

@@ -4,12 +4,11 @@
 """
 
 import pytest
-from msgspec.structs import replace
 
 from consensual.raft.core import joint
 from consensual.raft.core.effects import HardState, Stored
-from consensual.raft.core.events import DeadlineReached, ReplyReceived, RequestFailed
-from consensual.raft.core.log import Entry, Founding, Reconfiguration
+from consensual.raft.core.events import DeadlineReached, RequestFailed
+from consensual.raft.core.log import Reconfiguration
 from consensual.raft.core.messages import (
     Accepted,
     AppendEntries,
@@ -20,8 +19,7 @@ from consensual.raft.core.messages import (
     Route,
 )
 from consensual.raft.core.state import Settings
-from consensual.raft.core.versions import Program
-from tests.support.core import Core, follower_core, leader_core, settled_leader
+from tests.support.core import Core, follower_core, settled_leader
 from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
     ATTACH_TIMEOUT,
@@ -33,10 +31,8 @@ from tests.support.core_values import (
     append_entries,
     configuration,
     log_of,
-    member,
     reject,
     request_vote,
-    stored,
 )
 
 LEARNER = {2: configuration('abc', learners='d')}
@@ -473,114 +469,3 @@ def test_only_the_silent_one_of_two_learners_is_dropped():
     core.send_heartbeats(ATTACH_TIMEOUT, 'b', 'c', 'e')
     assert core.state.configuration == configuration('abce')
     assert core.state.latest_configuration.change.failure.startswith('d did not')
-
-
-def leader_of_learners(ids: str) -> Core:
-    """Return core a, the new leader of b and c. Its learners have not replied to it yet."""
-    core = leader_core([1, 1], configurations={2: configuration('abc', learners=ids)})
-    core.acknowledge_all('b', 'c')
-    return core
-
-
-def test_silent_learner_is_not_dropped_in_the_step_that_promotes_another():
-    """That configuration would end joint consensus before C_old,new is committed (§6)."""
-    core = leader_of_learners('de')
-    core.send_heartbeats(ATTACH_TIMEOUT - HEARTBEAT, 'b', 'c')
-    core.propose('x')
-    first = core.drain(AppendEntries, 'd')[0]
-    core.reply(first, acknowledge(first))
-    core.clock.now += HEARTBEAT  # d catches up just as e has been silent for too long
-    core.step(*(ReplyReceived(it, acknowledge(it)) for it in core.drain(AppendEntries, 'd')))
-    assert core.state.configuration == configuration('abcd', outgoing='abc', learners='e')
-
-
-def test_silent_learner_is_not_dropped_in_the_step_that_adds_another():
-    """A configuration is appended only once its predecessor is committed (§6)."""
-    core = leader_of_learners('e')
-    core.send_heartbeats(ATTACH_TIMEOUT - HEARTBEAT, 'b', 'c')
-    core.attach('d')
-    core.clock.now += HEARTBEAT
-    core.answer_inquire('d')
-    assert core.state.configuration == configuration('abc', learners='ed')
-    core.acknowledge_all('b', 'c')
-    assert core.state.configuration == configuration('abc', learners='d')
-
-
-def test_timeout_of_a_request_drops_only_its_own_learners():
-    core = leader_of_learners('d')
-    core.ask(ChangeMembership(core.to_itself(), 'timed', attach=[address('e')], timeout=HEARTBEAT))
-    core.answer_inquire('e')
-    core.send_heartbeats(2 * HEARTBEAT, 'b', 'c')
-    assert core.state.configuration == configuration('abc', learners='d')
-
-
-def test_slow_learner_does_not_block_the_promotion_of_another():
-    core = leader_of_learners('de')
-    run_with_slow_learner(core, 2 * ELECTION_TIMEOUT)
-    core.send_heartbeats(HEARTBEAT, 'b', 'c', 'e')
-    assert core.state.configuration == configuration('abce', learners='d')
-
-
-def test_learners_that_catch_up_a_moment_apart_are_promoted_together():
-    """Four voters would tolerate no more failures than three."""
-    core = leader_of_learners('de')
-    for id_ in 'de':
-        core.clock.now += HEARTBEAT / 4
-        core.acknowledge_all(id_)
-    assert core.state.configuration == configuration('abcde', outgoing='abc')
-
-
-def test_new_incarnation_of_a_learner_replaces_the_old_one():
-    """If both were promoted, the node would count as two voters."""
-    core = leader_of_learners('d')
-    core.reply(core.sent(AppendEntries, 'd'), Refused(Reason.INCARNATION, 'd2'))
-    core.send_heartbeats(HEARTBEAT, 'b', 'c')
-    core.answer_inquire('d', life=2)
-    assert core.state.configuration.learners == (member('d', life=2),)
-
-
-def test_new_node_is_asked_again_if_it_was_restarting():
-    core = attaching_leader()
-    core.reply(core.sent(Inquire, 'd'), Refused('NodeStopped'))
-    core.send_heartbeats(HEARTBEAT, 'b', 'c')
-    core.answer_inquire('d')
-    assert core.state.configuration == LEARNER[2]
-
-
-def bootstrapping_leader() -> Core:
-    """Return core a, which is bootstrapping a cluster with d, and has sent Inquire to it."""
-    founding = Founding((address('a'), address('d')))
-    change = Reconfiguration(configuration('a'), founding=founding, program=Program())
-    disk = replace(stored('a'), entries=[Entry(1, 0.0, change)])
-    core = Core('a', disk, settings=replace(SETTINGS, program=Program()))
-    core.clock.now += 2 * ELECTION_TIMEOUT
-    core.win().send_heartbeats(HEARTBEAT)
-    return core
-
-
-def test_silent_learner_is_not_dropped_during_a_bootstrap():
-    """The cluster cannot open without it."""
-    core = bootstrapping_leader()
-    core.answer_inquire('d', program=Program())
-    core.send_heartbeats(2 * ATTACH_TIMEOUT)
-    assert core.state.configuration == configuration('a', learners='d')
-
-
-def test_bootstrap_adds_a_listed_node_that_was_restarted_as_a_replica_with_files():
-    """The log lists the node as a future voter, so the cluster cannot open without it."""
-    core = bootstrapping_leader()
-    core.answer_inquire('d', program=Program(), is_replica=True)
-    core.acknowledge_all('d')
-    assert (core.state.configuration, core.state.is_open) == (configuration('ad'), True)
-
-
-def test_bootstrap_warns_once_of_an_outdated_node_and_waits_for_its_upgrade():
-    """There is no caller that could get an error."""
-    core = bootstrapping_leader()
-    core.notices.clear()
-    for _ in range(2):
-        core.answer_inquire('d', program=None)
-        core.send_heartbeats(HEARTBEAT)
-    assert len(core.notices) == 1
-    core.answer_inquire('d', program=Program())
-    assert core.state.configuration == configuration('a', learners='d')

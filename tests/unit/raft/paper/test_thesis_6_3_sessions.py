@@ -6,11 +6,10 @@ A client opens a session, and numbers its commands in it. A repeated command has
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from consensual.raft.core.log import Command, OpenSession
 from consensual.raft.core.messages import Accepted, Propose
-from consensual.raft.core.sessions import Rejection, Sessions, acknowledge, is_acknowledgement
+from consensual.raft.core.sessions import Rejection, Sessions
 from tests.support.core import leader_core
 
 
@@ -113,22 +112,6 @@ def test_pending_outcomes_are_kept_when_the_client_skips_many_numbers():
         apply(sessions, command_of(5, sequence))
     session = sessions.find(command_of(5, 10, lowest=10))
     assert session.outcomes == {10: 'outcome 10', 11: 'outcome 11'}
-
-
-def test_gap_is_the_first_command_that_can_still_be_applied():
-    """The leader can drop the outcomes before the gap without getting any command rejected."""
-    sessions = table_with(5)
-    for sequence in (2, 3, 5):
-        apply(sessions, command_of(5, sequence, lowest=2))
-    assert sessions.by_id[5].find_gap() == 4
-
-
-def test_command_of_a_user_is_not_mistaken_for_an_acknowledgement():
-    """A command with the same name is applied, so it can change the state."""
-    acknowledgement = acknowledge(5, newest=3)
-    assert is_acknowledgement(acknowledgement)
-    assert not is_acknowledgement(replace(acknowledgement, lowest_pending=3))
-    assert not is_acknowledgement(replace(acknowledgement, action='act'))
 
 
 def test_command_of_an_unknown_session_is_not_applied():

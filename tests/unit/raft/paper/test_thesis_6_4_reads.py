@@ -5,7 +5,6 @@ That of `settled_leader()` is committed.
 """
 
 import pytest
-from msgspec.structs import replace
 
 from consensual.raft.core.events import ReplyReceived, RequestFailed, RequestReceived
 from consensual.raft.core.messages import AppendEntries, ReadIndex, ReadIndexReply, Reason, Refused
@@ -16,7 +15,6 @@ from tests.support.core_values import (
     acknowledge,
     append_entries,
     configuration,
-    member,
     reject,
     request_vote,
     route,
@@ -229,7 +227,7 @@ def test_follower_and_leader_are_no_quorum_of_five():
 
 
 def test_request_of_a_replica_confirms_nothing():
-    members = replace(configuration('abd'), replicas=(member('c'),))
+    members = configuration('abd', replicas='c')
     core = follower_core(configurations={1: members}).win('b')
     core.acknowledge_all('b', 'c', 'd')
     call = read_of('c', core, term=2)

@@ -6,14 +6,11 @@ The tested server is node a. `follower_core([1, 1, 2])` has a log of three entri
 
 import pytest
 
-from consensual.raft.core.events import DeadlineReached
 from consensual.raft.core.messages import Reason, Refused, RequestPreVote, RequestVote, VoteReply
 from tests.support.core import follower_core
 from tests.support.core_cluster import CoreCluster
 from tests.support.core_values import (
-    ATTACH_TIMEOUT,
     ELECTION_TIMEOUT,
-    HEARTBEAT,
     append_entries,
     request_pre_vote,
     request_vote,
@@ -172,13 +169,3 @@ def test_refusal_because_of_a_live_leader_contains_no_term():
     core.ask(append_entries(term=5, prev=(1, 1)))
     reply = core.ask(request_pre_vote(sender='c', term=2, last=(1, 1)))
     assert reply == Refused(Reason.LEADER_ALIVE)
-
-
-def test_learner_waits_for_a_leader_from_the_last_message_that_it_got():
-    """Its first entries are slow to arrive. A short silence must not make it give up the join."""
-    core = follower_core([], term=1)
-    core.clock.now += ATTACH_TIMEOUT - HEARTBEAT
-    core.ask(append_entries(term=1, prev=(0, 0)))
-    core.clock.now = core.deadline
-    core.step(DeadlineReached())
-    assert (core.role, core.resets) == ('follower', 0)

@@ -1,7 +1,7 @@
 """Simulated nodes form a cluster by themselves from a list of peers (docs/design.md §4, founding).
 
 So faults can hit them before the cluster exists. For more histories of the founding see
-tests/unit/raft/core/bootstrap_histories.py.
+tests/unit/raft/core/membership/bootstrap_histories.py.
 """
 
 import itertools

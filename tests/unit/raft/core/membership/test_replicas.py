@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft.core.configuration import REPLICA_LIMIT, Configuration
+from consensual.raft.core.configuration import REPLICA_LIMIT
 from consensual.raft.core.events import (
     CompactionChanged,
     DeadlineReached,
@@ -51,13 +51,9 @@ PROGRAM = Program()
 REPLICA_TIMEOUT = 4 * ELECTION_TIMEOUT
 
 
-def with_replicas(ids: Sequence[str], voters: str = 'abc', life: int = 1) -> Configuration:
-    return replace(configuration(voters), replicas=tuple(member(id_, life) for id_ in ids))
-
-
 def leader_with_replicas(ids: Sequence[str] = '') -> Core:
     """Return core a, a leader whose whole log all members have acknowledged."""
-    change = Reconfiguration(with_replicas(ids), program=PROGRAM)
+    change = Reconfiguration(configuration('abc', replicas=ids), program=PROGRAM)
     disk = replace(stored('a'), entries=[Entry(1, 0.0, change)])
     settings = replace(SETTINGS, program=PROGRAM, replica_timeout=REPLICA_TIMEOUT)
     core = Core('a', disk, settings=settings).win('b')
@@ -83,7 +79,7 @@ def test_new_replica_has_several_heartbeats_to_reply():
     attach_replicas(core, 'r')
     core.send_heartbeats(ELECTION_TIMEOUT, 'b', 'c')
     core.answer_inquire('r', program=PROGRAM)
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
 
 
 def test_new_replica_is_asked_again_while_it_restarts():
@@ -94,7 +90,7 @@ def test_new_replica_is_asked_again_while_it_restarts():
     core.step(RequestFailed(core.sent(Inquire, 'r')))
     core.send_heartbeats(HEARTBEAT, 'b', 'c')
     core.answer_inquire('r', program=PROGRAM)
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
 
 
 def test_replica_that_has_replied_waits_for_a_slow_change_without_timing_out():
@@ -104,9 +100,9 @@ def test_replica_that_has_replied_waits_for_a_slow_change_without_timing_out():
         attach_replicas(core, id_, request=id_)
         core.answer_inquire(id_, program=PROGRAM)
     core.send_heartbeats(3 * ELECTION_TIMEOUT, 'b', 'r')
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
     core.persist()
-    assert core.state.configuration == with_replicas('rs')
+    assert core.state.configuration == configuration('abc', replicas='rs')
 
 
 @pytest.mark.parametrize(
@@ -134,7 +130,7 @@ def test_outdated_replica_that_asks_to_join_is_added():
     core = leader_with_replicas()
     core.ask(ChangeMembership(route('r', 'a'), 'join', replicas=[address('r')]))
     core.answer_inquire('r', program=None)
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
 
 
 def test_replica_is_not_added_during_a_leadership_transfer():
@@ -146,7 +142,7 @@ def test_replica_is_not_added_during_a_leadership_transfer():
     core.answer_inquire('r', program=PROGRAM)
     assert core.state.configuration == configuration('abc')
     core.send_heartbeats(2 * ELECTION_TIMEOUT, 'b')  # the transfer times out
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
 
 
 def test_replica_joins_while_another_node_is_being_attached_as_a_voter():
@@ -154,7 +150,7 @@ def test_replica_joins_while_another_node_is_being_attached_as_a_voter():
     core.attach('d')
     attach_replicas(core, 'r')
     core.answer_inquire('r', program=PROGRAM)
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
 
 
 def test_second_attachment_of_a_replica_waits_for_the_first():
@@ -236,9 +232,9 @@ def test_removed_incarnation_does_not_join_again_as_a_replica():
 def test_only_the_silent_replica_is_removed():
     core = leader_with_replicas('rs')
     core.send_heartbeats(REPLICA_TIMEOUT - HEARTBEAT, 'b', 'c', 'r')
-    assert core.state.configuration == with_replicas('rs')
+    assert core.state.configuration == configuration('abc', replicas='rs')
     core.send_heartbeats(2 * HEARTBEAT, 'b', 'c', 'r')
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
 
 
 def test_replica_is_not_removed_for_a_stall_of_the_leader():
@@ -246,7 +242,7 @@ def test_replica_is_not_removed_for_a_stall_of_the_leader():
     core.clock.now += 2 * REPLICA_TIMEOUT
     core.step(DeadlineReached())
     core.send_heartbeats(HEARTBEAT, 'b', 'c', 'r')
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
 
 
 def test_healthy_replica_gets_no_inquiries():
@@ -257,7 +253,7 @@ def test_healthy_replica_gets_no_inquiries():
 
 def test_replica_reports_a_stalled_disk_even_if_messages_keep_arriving():
     """The stall is measured from the start of the write, not from the latest event."""
-    changes = {2: with_replicas('r')}
+    changes = {2: configuration('abc', replicas='r')}
     core = follower_core([1, 1], id_='r', configurations=changes, is_disk_slow=True)
     for number in range(1, 6):
         reply = core.ask(append_entries('r', term=2, prev=(2, 1), number=number))
@@ -268,7 +264,7 @@ def test_replica_reports_a_stalled_disk_even_if_messages_keep_arriving():
 def test_replica_reports_a_full_log_only_while_it_can_take_snapshots():
     """The leader then pauses. Without a snapshot to shorten the log, it would pause for ever."""
     settings = replace(SETTINGS, log_limit=100)
-    changes = {2: with_replicas('r')}
+    changes = {2: configuration('abc', replicas='r')}
     core = follower_core([1] * 50, id_='r', configurations=changes, settings=settings)
     heartbeat = append_entries('r', term=1, prev=(50, 1), commit=50)
     core.step(CompactionChanged(can_compact=True))
@@ -299,7 +295,7 @@ def test_request_to_leave_does_not_outlast_a_promotion():
     assert core.state.configuration == configuration('abcr')
     core.ask(ChangeMembership(core.to_itself(), 'demote', demote=['r']))
     core.acknowledge_all('b', 'c', 'r')
-    assert core.state.configuration == with_replicas('r')
+    assert core.state.configuration == configuration('abc', replicas='r')
 
 
 # Returning.
@@ -319,7 +315,9 @@ def leader_refused_by_r2() -> Core:
 def test_replica_that_lost_its_data_replaces_its_old_incarnation_and_gets_no_vote():
     core = leader_refused_by_r2()
     core.answer_inquire('r', life=2, program=PROGRAM)
-    assert core.state.configuration == with_replicas('r', life=2)
+    assert core.state.configuration == replace(
+        configuration('abc'), replicas=(member('r', life=2),)
+    )
 
 
 def test_replica_that_is_detached_while_it_returns_stays_detached():
@@ -332,7 +330,7 @@ def test_replica_that_is_detached_while_it_returns_stays_detached():
 
 def dropped_replica() -> Core:
     """Return core r, which has learned in term 2 that it was dropped, and waits to return."""
-    changes = {2: with_replicas('r'), 3: configuration('abc')}
+    changes = {2: configuration('abc', replicas='r'), 3: configuration('abc')}
     return follower_core([1, 1, 2], id_='r', configurations=changes, commit_index=3)
 
 

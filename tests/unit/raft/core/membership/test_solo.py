@@ -184,6 +184,18 @@ def test_attached_node_cannot_be_reset():
     assert core.terms == [1]
 
 
+@pytest.mark.parametrize(
+    ('voters', 'latest'),
+    [('ab', configuration('a', outgoing='ab')), ('a', configuration('a', learners='b'))],
+    ids=['joint', 'learner'],
+)
+def test_last_voter_cannot_dissolve_the_cluster_during_a_change(voters, latest):
+    """Node b is still a member."""
+    core = follower_core([1, 1], voters=voters, configurations={2: latest})
+    with pytest.raises(MembershipChangeInProgress):
+        core.step(LeaveRequested())
+
+
 BACKUP = RestoreRequested(index=20, term=5, time=7.5, data=b'state', checksum=crc32(b'state'))
 
 

@@ -1,4 +1,4 @@
-"""§6 with replicas: a node becomes a replica or a voter, one change at a time (docs/design.md §4).
+"""A node becomes a replica or a voter, one change at a time (docs/design.md §4).
 
 The voters are a, b and c, and the replicas are r and s, unless a test says otherwise.
 """
@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.log import Entry, Founding, Reconfiguration
 from consensual.raft.core.membership import PROMOTION_PATIENCE
 from consensual.raft.core.messages import (
@@ -31,18 +30,14 @@ from tests.support.core_values import (
     acknowledge,
     address,
     configuration,
-    member,
     route,
     stored,
 )
 
-
-def with_replicas(voters: str, replicas: str, **others: str) -> Configuration:
-    """Return a configuration that has replicas; see `configuration`."""
-    return replace(configuration(voters, **others), replicas=tuple(map(member, replicas)))
-
-
-DEMOTION = {2: with_replicas('bc', 'a', outgoing='abc'), 3: with_replicas('bc', 'a')}
+DEMOTION = {
+    2: configuration('bc', replicas='a', outgoing='abc'),
+    3: configuration('bc', replicas='a'),
+}
 """C_old,new and C_new, by which node a becomes a replica."""
 
 
@@ -52,7 +47,9 @@ def leader_with(replicas: str = '', version: int = RELEASE, **fields: Any) -> Co
     version: the active protocol version.
     fields: of its `Reconfiguration`.
     """
-    change = Reconfiguration(with_replicas('abc', replicas), program=Program(version), **fields)
+    change = Reconfiguration(
+        configuration('abc', replicas=replicas), program=Program(version), **fields
+    )
     disk = replace(stored('a'), entries=[Entry(1, 0.0, change)])
     core = Core('a', disk, settings=replace(SETTINGS, program=Program())).win('b')
     core.acknowledge_all('b', *replicas)
@@ -76,7 +73,7 @@ def test_promotion_leaves_the_other_replicas_as_they_are():
     core = leader_with('rs')
     request_change(core, promote=['r'])
     core.acknowledge_all(*'bcrs')
-    assert core.state.configuration == with_replicas('abcr', 's')
+    assert core.state.configuration == configuration('abcr', replicas='s')
 
 
 def test_promotion_waits_until_the_replica_has_a_newer_entry():
@@ -84,7 +81,7 @@ def test_promotion_waits_until_the_replica_has_a_newer_entry():
     core = leader_with('r')
     request_change(core, promote=['r'])
     core.acknowledge_all('b', 'c')
-    assert core.state.configuration == with_replicas('abc', 'r')
+    assert core.state.configuration == configuration('abc', replicas='r')
     core.acknowledge_all(*'bcr')
     assert core.state.configuration == configuration('abcr')
 
@@ -199,7 +196,7 @@ def test_change_of_replicas_waits_until_a_new_learner_is_committed():
     core.answer_inquire('d', program=Program())
     for request in core.drain(AppendEntries, 'b'):
         core.reply(request, acknowledge(request))
-    assert core.state.configuration == with_replicas('abc', 's', learners='d')
+    assert core.state.configuration == configuration('abc', replicas='s', learners='d')
 
 
 def test_late_request_to_leave_is_ignored_if_its_sender_is_a_voter():
@@ -210,7 +207,7 @@ def test_late_request_to_leave_is_ignored_if_its_sender_is_a_voter():
         core.reply(request, acknowledge(request))
     leave(core, 'c')
     core.acknowledge_all('b', 'c')
-    assert core.state.configuration == with_replicas('ab', 'c')
+    assert core.state.configuration == configuration('ab', replicas='c')
 
 
 def test_replica_that_has_left_may_repeat_its_request():

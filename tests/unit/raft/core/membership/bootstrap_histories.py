@@ -3,7 +3,7 @@
 Nodes start late, crash, lose their disks and are cut off. Some are first started with a wrong list,
 and an operator detaches and attaches nodes.
 
-    python -m tests.unit.raft.core.bootstrap_histories --seeds 20000
+    python -m tests.unit.raft.core.membership.bootstrap_histories --seeds 20000
 
 At the end of each history all nodes run, with the right list. All that are not detached must be
 voters of one cluster that accepts commands, without any manual step. Two clusters must never both

@@ -21,6 +21,7 @@ from consensual.raft.core.events import (
     SoloRequested,
 )
 from consensual.raft.core.log import Entry, Founding, Reconfiguration
+from consensual.raft.core.membership import peer_urls
 from consensual.raft.core.messages import (
     ChangeMembership,
     Discover,
@@ -34,6 +35,7 @@ from consensual.raft.core.state import PeerFile
 from consensual.raft.core.versions import Program
 from tests.support.core import Core, follower_core, settled_leader
 from tests.support.core_values import (
+    ATTACH_TIMEOUT,
     CLUSTER,
     ELECTION_TIMEOUT,
     HEARTBEAT,
@@ -253,6 +255,17 @@ def test_empty_one_of_two_nodes_waits_and_advises_solo_on_the_node_with_data():
     assert 'solo --node memory://b' in find_obstacles(core.state)[0]
 
 
+def test_new_node_can_reach_a_leader_that_is_not_among_its_peers():
+    """Only the leader can add it. The driver sends to no node that `peer_urls` lacks."""
+    core = Core('d', settings=replace(SETTINGS, peers=(address('b'), address('d'))))
+    core.step(DeadlineReached())
+    peer = follower_core([1], id_='b')
+    peer.ask(append_entries('b', sender='a', term=1, prev=(1, 1), commit=1))
+    request = core.sent(Discover, 'b')
+    core.reply(request, peer.ask(request))
+    assert peer_urls(core.state)['a'] == address('a').url
+
+
 # A member of a cluster that is still forming.
 
 
@@ -337,6 +350,45 @@ def test_cluster_does_not_open_while_a_future_voter_lacks_the_mark():
     assert core.state.is_open
 
 
+def bootstrapping_leader() -> Core:
+    """Return core a, which is bootstrapping a cluster with d, and has sent Inquire to it."""
+    founding = Founding((address('a'), address('d')))
+    change = Reconfiguration(configuration('a'), founding=founding, program=Program())
+    disk = replace(stored('a'), entries=[Entry(1, 0.0, change)])
+    core = Core('a', disk, settings=replace(SETTINGS, program=Program()))
+    core.clock.now += 2 * ELECTION_TIMEOUT
+    core.win().send_heartbeats(HEARTBEAT)
+    return core
+
+
+def test_silent_learner_is_not_dropped_during_a_bootstrap():
+    """The cluster cannot open without it."""
+    core = bootstrapping_leader()
+    core.answer_inquire('d', program=Program())
+    core.send_heartbeats(2 * ATTACH_TIMEOUT)
+    assert core.state.configuration == configuration('a', learners='d')
+
+
+def test_bootstrap_adds_a_listed_node_that_was_restarted_as_a_replica_with_files():
+    """The log lists the node as a future voter, so the cluster cannot open without it."""
+    core = bootstrapping_leader()
+    core.answer_inquire('d', program=Program(), is_replica=True)
+    core.acknowledge_all('d')
+    assert (core.state.configuration, core.state.is_open) == (configuration('ad'), True)
+
+
+def test_bootstrap_warns_once_of_an_outdated_node_and_waits_for_its_upgrade():
+    """There is no caller that could get an error."""
+    core = bootstrapping_leader()
+    core.notices.clear()
+    for _ in range(2):
+        core.answer_inquire('d', program=None)
+        core.send_heartbeats(HEARTBEAT)
+    assert len(core.notices) == 1
+    core.answer_inquire('d', program=Program())
+    assert core.state.configuration == configuration('a', learners='d')
+
+
 # What a member replies.
 
 
@@ -406,7 +458,7 @@ def test_stalled_leader_does_not_report_a_cluster_that_a_crash_would_undo():
 
 def add_and_drop_as_replica(core: Core) -> Core:
     """Send the empty node a a log in which it is a replica, and is then dropped; return it."""
-    changes = {2: replace(configuration('bc'), replicas=(member('a'),)), 3: configuration('bc')}
+    changes = {2: configuration('bc', replicas='a'), 3: configuration('bc')}
     entries = log_of([1, 1, 1], 'bc', changes)
     core.ask(append_entries(term=1, prev=(0, 0), entries=entries, commit=3))
     next_round(core)

@@ -97,7 +97,7 @@ def test_voter_is_not_removed_while_its_new_incarnation_catches_up():
 
 def test_silent_replica_is_not_removed_like_a_voter():
     """Replicas have their own timeout."""
-    members = replace(configuration('abcd'), replicas=(member('r'),))
+    members = configuration('abcd', replicas='r')
     core = leader_core([1, 1], voters='abcd', configurations={2: members}, settings=REMOVING)
     core.send_heartbeats(REMOVE_AFTER + HEARTBEAT, *'bcd')
     assert core.state.configuration == members

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from consensual.raft.core.configuration import Address
+from consensual.raft.core.events import DeadlineReached
 from consensual.raft.core.membership import peer_urls
 from consensual.raft.core.messages import ChangeMembership, Inquire, RequestPreVote, Route
 from tests.support.core import Core, follower_core, settled_leader
@@ -18,11 +19,11 @@ from tests.support.core_values import (
     ATTACH_TIMEOUT,
     CLUSTER,
     ELECTION_TIMEOUT,
+    HEARTBEAT,
     SETTINGS,
     address,
     append_entries,
     configuration,
-    member,
     stored,
 )
 
@@ -118,7 +119,7 @@ def test_replica_asks_one_other_replica_in_each_round_in_rotation():
     """Asking all would flood the cluster. The peer c is not in the log, so it is always asked."""
     core = learner(
         settings=replace(SETTINGS, peers=tuple(map(address, 'abcdef'))),
-        configurations={2: replace(configuration('a'), replicas=tuple(map(member, 'bdef')))},
+        configurations={2: configuration('a', replicas='bdef')},
     )
     asked = defaultdict(str)
     for _ in range(4):
@@ -175,3 +176,13 @@ def test_retry_of_an_earlier_release_does_not_replace_the_url_of_a_peer():
     core = learner(configurations=NAMED, settings=settings)
     core.ask(replace(RETRY, leader_url=''))
     assert peer_urls(core.state)['x'] == 'memory://x'
+
+
+def test_learner_waits_for_a_leader_from_the_last_message_that_it_got():
+    """Its first entries are slow to arrive. A short silence must not make it give up the join."""
+    core = follower_core([], term=1)
+    core.clock.now += ATTACH_TIMEOUT - HEARTBEAT
+    core.ask(append_entries(term=1, prev=(0, 0)))
+    core.clock.now = core.deadline
+    core.step(DeadlineReached())
+    assert (core.role, core.resets) == ('follower', 0)
