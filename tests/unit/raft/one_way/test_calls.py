@@ -3,11 +3,13 @@
 import asyncio
 import json
 import logging
+import tracemalloc
 
 import pytest
 from yarl import URL
 
 from consensual.raft import Node, ReceiverUnavailable
+from consensual.raft.errors import InvalidMessage
 from tests.support.marks import in_virtual_time, seeds
 from tests.support.packets import A, B, Network, Wire, pack
 
@@ -66,6 +68,25 @@ async def test_failed_write_of_a_piece_does_not_fail_the_message():
         assert await a.call(B, text='x' * 100_000, reply={}) == {}
 
 
+async def test_message_arrives_although_small_packets_overtake_its_pieces():
+    class Overtaken(Wire):
+        async def write(self, url, data):
+            delay = 0.2 if len(data) > 1000 else 0
+            asyncio.get_running_loop().call_later(delay, self.network.carry, url, data)
+
+    async with Network() as network:
+        a, _ = await network.add(A, Overtaken), await network.add(B)
+        assert await a.call(B, text='x' * 5000, reply={}) == {}
+
+
+async def test_large_message_continues_soon_after_a_long_outage():
+    async with Network() as network:
+        a, _ = await network.add(A), await network.add(B)
+        network.deaf.add(B)
+        asyncio.get_running_loop().call_later(70, network.deaf.clear)
+        assert await asyncio.wait_for(a.call(B, text='x' * 5000, reply={}), 80) == {}
+
+
 async def test_silent_size_limit_is_named_and_the_advice_works(caplog):
     class Narrow(Wire):
         async def write(self, url, data):
@@ -103,7 +124,15 @@ async def test_reply_from_before_a_restart_is_ignored():
         assert await a.call(B, run=2) == {'run': 2}
 
 
-@pytest.mark.parametrize('url', ['ws://127.0.0.1:80', 'test://a/', 'test://a/é x'])
+@pytest.mark.parametrize(
+    'url',
+    [
+        'ws://127.0.0.1:80',
+        'test://a/',
+        'test://a/é x',
+        pytest.param('test://a/'.ljust(400, 'x'), id='longest'),
+    ],
+)
 async def test_reply_is_written_to_the_url_of_the_caller(url):
     async with Network() as network:
         a, _ = await network.add(URL(url)), await network.add(B)
@@ -119,6 +148,8 @@ INVALID = {
     'deep': pack(b'[' * 50_000),
     'no list': pack(b'"secret"'),
     'unhashable id': pack(b'["reply",[],"test://b",{}]'),
+    'long id': pack(b'[1,"%b","test://b",{}]' % (b'c' * 2000)),
+    'long origin': pack(b'[1,"c","test://b/%b",{}]' % (b'x' * 2000)),
     'credentials': pack(b'[1,"c","test://a:secret@127.0.0.1",{}]'),
     'port': pack(b'[1,"c","test://127.0.0.1:secret",{}]'),
     'control character': pack(b'[1,"c","test://b\\u001b",{}]'),
@@ -135,6 +166,42 @@ async def test_invalid_packet_is_dropped_with_one_warning_a_minute(name, caplog)
         assert (a.node.arrived, a.written) == ([], [])
     assert ['invalid packet' in text for text in caplog.messages] == [True, True]
     assert 'secret' not in ''.join(caplog.messages)
+
+
+@pytest.mark.parametrize(
+    ('kind', 'content'),
+    [(999, {}), (True, {}), ('later', {}), ('missing', {}), ('missing', ['n', -1])],
+)
+async def test_request_that_is_not_understood_gets_an_error(kind, content):
+    async with Network() as network:
+        a = await network.add(A)
+        a.deliver(pack(json.dumps([kind, 'c', str(B), content]).encode()))
+        await asyncio.sleep(1)
+    (answer,) = a.written
+    assert b'["error","c","test://a/","InvalidMessage' in answer
+    assert a.node.arrived == []
+
+
+@pytest.mark.parametrize(
+    ('kind', 'content', 'error'),
+    [
+        ('error', None, ReceiverUnavailable),
+        ('reply', None, InvalidMessage),
+        ('reply', ['0'], InvalidMessage),
+        ('reply', [2], InvalidMessage),
+    ],
+)
+async def test_invalid_answer_about_missing_pieces_fails_the_call(kind, content, error):
+    class Confused(Wire):
+        async def write(self, url, data):
+            if b'"missing"' in data:
+                call = json.loads(data.split(b' ')[4])[1]
+                self.deliver(pack(json.dumps([kind, call, str(url), content]).encode()))
+
+    async with Network() as network:
+        a = await network.add(A, Confused)
+        with pytest.raises(error):
+            await asyncio.wait_for(a.call(B, text='x' * 2000), 10)
 
 
 async def test_warnings_go_to_the_logger_of_the_node(caplog):
@@ -165,6 +232,34 @@ async def test_unread_packets_are_limited(caplog):
             b.deliver(packet)
         assert await a.call(B) == {}
     assert 'too many unread packets' in caplog.text
+
+
+async def test_packets_that_were_read_do_not_count_towards_the_limit():
+    packet = pack(b'[1,"c","test://b",{}]').ljust(1 << 20)
+    async with Network() as network:
+        a = await network.add(A)
+        for _ in range(40):
+            a.deliver(packet)
+            await asyncio.sleep(0.1)
+        assert len(a.node.arrived) == 40
+
+
+async def test_replies_are_not_kept_after_their_calls():
+    class Wide(Wire):
+        packet_size = 200_000
+
+    async with Network() as network:
+        a = await network.add(A, Wide)
+        tracemalloc.start()
+        try:
+            for _ in range(20):
+                await a.call(A, text='x' * 100_000)
+            a.written.clear()
+            a.node.arrived.clear()
+            kept, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+    assert kept < 1_000_000
 
 
 @pytest.mark.more

@@ -30,3 +30,18 @@ def test_packets_from_threads_arrive_on_each_new_loop(is_eager):
         for _ in range(2):
             with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
                 assert runner.run(call_itself()) == messages
+
+
+def test_packet_from_a_thread_is_handed_to_the_loop_in_a_thread_safe_way():
+    """Otherwise an idle loop would not wake up. In debug mode, the loop refuses unsafe calls."""
+
+    class Threaded(Wire):
+        async def write(self, _, data):
+            await asyncio.to_thread(self.deliver, data)
+
+    async def call_itself():
+        async with Threaded(Network()).receiver_for(Echo(A)) as transport, asyncio.timeout(60):
+            return await transport.call(A)
+
+    with asyncio.Runner(debug=True, loop_factory=asyncio.new_event_loop) as runner:
+        assert runner.run(call_itself()) == {}

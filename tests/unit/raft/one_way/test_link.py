@@ -8,9 +8,11 @@ import pytest
 from consensual.raft import ReceiverUnavailable
 from consensual.raft.errors import InvalidAddress, InvalidParameters
 from tests.support.marks import in_virtual_time
-from tests.support.packets import A, B, C, Echo, Network, Wire
+from tests.support.packets import A, B, C, Echo, Network, Wire, pack
 
 pytestmark = in_virtual_time
+
+REQUEST = pack(b'[1,"c","test://b",{}]')
 
 
 class Connection(Wire):
@@ -62,21 +64,38 @@ async def test_failed_read_ends_the_writes_and_reconnects(error, caplog):
     assert 'melon' not in caplog.text
 
 
-async def test_hanging_close_and_open_do_not_prevent_reconnecting():
+async def test_transport_reconnects_soon_after_a_long_outage():
+    async with Network() as network:
+        a, _ = await network.add(A, Connection), await network.add(B)
+        a.refusals = 10**6
+        a.failures.put_nowait(OSError())
+        await asyncio.sleep(70)
+        a.refusals = 0
+        await asyncio.sleep(10)
+        assert await a.call(B) == {}
+
+
+@pytest.mark.parametrize('is_cancelled', [False, True])
+async def test_unfinished_close_and_open_do_not_prevent_reconnecting(is_cancelled):
     class Hangs(Connection):
         async def open(self, url):
             await super().open(url)
             if self.events.count('open') == 2:
+                if is_cancelled:
+                    raise asyncio.CancelledError
                 await asyncio.Future()
 
         async def close(self):
             await asyncio.Future()
 
+    before = asyncio.all_tasks()
     async with Network() as network:
         a, _ = await network.add(A, Hangs), await network.add(B)
         a.failures.put_nowait(OSError())
         await asyncio.sleep(100)
         assert await a.call(B) == {}
+    assert a.events == ['open'] * 3
+    assert asyncio.all_tasks() == before
 
 
 @pytest.mark.parametrize(('result', 'text'), [(b'', 'empty data'), (None, 'bytes or str')])
@@ -89,6 +108,38 @@ async def test_read_that_never_waits_is_reported(result, text, caplog):
         await network.add(A, Spins)
         await asyncio.sleep(1)
     assert text in caplog.text
+
+
+async def test_flood_with_some_empty_packets_neither_blocks_the_loop_nor_reconnects():
+    unread = [b'', REQUEST] * 200
+
+    class Flooded(Connection):
+        async def read(self):
+            if unread:
+                return unread.pop()
+            self.arrived_during_flood = len(self.node.arrived)
+            return await super().read()
+
+    async with Network() as network:
+        a = await network.add(A, Flooded)
+        await asyncio.sleep(10)
+        assert (a.events, len(a.node.arrived)) == (['open'], 200)
+        assert a.arrived_during_flood > 0
+
+
+async def test_packet_of_a_cancelled_send_leaves_the_queue():
+    class Slow(Wire):
+        async def write(self, url, data):
+            await asyncio.sleep(2)
+            await super().write(url, data)
+
+    async with Network() as network:
+        a, b = await network.add(A, Slow), await network.add(B)
+        for number in range(3):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(a.call(B, number=number), 0.1)
+        await a.call(B, number=3)
+        assert b.node.arrived == [{'number': 0}, {'number': 3}]
 
 
 async def test_cancelled_send_does_not_interrupt_a_write_but_the_timeout_does():
@@ -138,6 +189,37 @@ async def test_failed_start_closes_the_channel_and_can_be_repeated():
         assert a.is_running
 
 
+async def test_stop_does_nothing_before_a_start_or_after_a_failed_one(caplog):
+    a = Connection(Network()).receiver_for(Echo(A))
+    await a.stop()
+    a.refusals = 1
+    with pytest.raises(ConnectionRefusedError):
+        await a.start()
+    await a.stop()
+    await asyncio.sleep(60)
+    assert (a.events, caplog.messages) == (['open', 'close'], [])
+
+
+async def test_transport_is_not_running_until_its_channel_is_open():
+    a = Connection(Network()).receiver_for(Echo(A))
+    starting = asyncio.create_task(a.start())
+    await asyncio.sleep(0.05)
+    assert (a.is_running, a.events) == (False, ['open'])
+    await starting
+    await a.stop()
+
+
+async def test_packets_are_dropped_before_the_start_and_after_the_stop():
+    a = Connection(Network()).receiver_for(node := Echo(A))
+    a.deliver(REQUEST)
+    asyncio.get_running_loop().call_later(0.05, a.deliver, REQUEST)  # during `open`
+    await a.start()
+    await a.stop()
+    a.deliver(REQUEST)
+    await asyncio.sleep(1)
+    assert node.arrived == []
+
+
 async def test_receive_loop_in_open_is_reported(caplog):
     class Loops(Connection):
         async def open(self, _):
@@ -184,6 +266,33 @@ async def test_stop_ends_all_tasks_although_a_cancellation_is_lost(steps):
     assert asyncio.all_tasks() == before
 
 
+async def test_stop_ends_unanswered_requests_and_a_read_that_returns_when_cancelled():
+    class Swallows(Wire):
+        async def read(self):
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            return b''
+
+    before = asyncio.all_tasks()
+    async with Network() as network:
+        a = await network.add(A, Swallows)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(a.call(A, hang=True), 1)
+    assert asyncio.all_tasks() == before
+
+
+async def test_transport_can_be_given_to_a_new_node_only_after_it_has_stopped():
+    async with Network() as network:
+        a, successor = await network.add(A), Echo(A)
+        assert a.receiver_for(a.node) is a
+        with pytest.raises(RuntimeError, match='one for each node'):
+            a.receiver_for(successor)
+        await a.stop()
+        await a.receiver_for(successor).start()
+        await a.call(A)
+        assert (a.node.arrived, successor.arrived) == ([], [{}])
+
+
 async def test_wrong_use_is_explained():
     a = Wire(Network())
     with pytest.raises(RuntimeError, match='receiver_for'):
@@ -194,9 +303,10 @@ async def test_wrong_use_is_explained():
         await a.receiver_for(Echo(A / ('x' * 400))).start()
     with pytest.raises(RuntimeError, match='one for each node'):
         a.receiver_for(Echo(B))
-    a.packet_size = 999
-    with pytest.raises(InvalidParameters, match='packet_size'):
-        await a.start()
+    for size in 999, 1400.0:
+        a.packet_size = size
+        with pytest.raises(InvalidParameters, match='packet_size'):
+            await a.start()
 
 
 async def test_methods_that_never_wait_may_be_plain_functions(caplog):

@@ -7,7 +7,7 @@ import pytest
 
 from consensual.raft.errors import InvalidMessage
 from consensual.raft.one_way.packets import Packet
-from consensual.raft.one_way.reassembly import Reassembly
+from consensual.raft.one_way.reassembly import MAX_COMPLETED_NAMES, Reassembly
 
 MEBIBYTE = b'x' * (1 << 20)
 
@@ -17,6 +17,21 @@ def test_message_is_returned_once_for_any_order_and_duplicates():
         reassembly = Reassembly(Mock())
         texts = [reassembly.add(Packet('n', index, 3, b'%d' % index), 0) for index in order]
         assert [*filter(None, texts)] == [b'012']
+
+
+def test_duplicated_pieces_do_not_count_towards_the_size_of_their_message():
+    reassembly = Reassembly(Mock())
+    for _ in range(70):
+        reassembly.add(Packet('n', 0, 2, MEBIBYTE), 0)
+    assert reassembly.find_missing('n', 2) == [1]
+
+
+def test_completed_messages_are_forgotten_in_the_end():
+    reassembly = Reassembly(Mock())
+    for number in range(2 * MAX_COMPLETED_NAMES):
+        for index in range(2):
+            reassembly.add(Packet(str(number), index, 2, b'x'), 0)
+    assert reassembly.find_missing('0', 2) == [0, 1]
 
 
 def test_endless_message_is_discarded():
