@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator
+from itertools import permutations
 from random import Random
 from typing import Any
 
@@ -10,7 +11,7 @@ import pytest
 from consensual import Node
 from consensual.raft.core.log import Command
 from consensual.raft.driver.requests import rounds
-from consensual.testing import Simulation, draw_schedule, schedule_faults, settle
+from consensual.testing import LinkConditions, Simulation, draw_schedule, schedule_faults, settle
 from consensual.testing.soak.stress import TINY_LIMITS
 from tests.support.bulk import Report
 from tests.support.marks import seeds
@@ -116,3 +117,24 @@ def test_simulation_finds_a_retry_that_lacks_the_first_command(
     monkeypatch.setattr(rounds, 'pack', without_first)
     with pytest.raises(AssertionError, match='out of order'):
         [*simulations()]
+
+
+@pytest.mark.more
+def test_applied_calls_that_are_resent_to_a_distant_follower_end_together() -> None:
+    """With a round trip to the leader for each call, most of them would time out."""
+
+    def add(name: str) -> Any:
+        return client.call(Report().fill(client.execute_many([('add', [name, 0])])))
+
+    names = [str(number) for number in range(200)]
+    with Simulation(Streams, is_watched=False, is_traced=False) as simulation:
+        leader, _, _ = simulation.start_cluster(3)
+        client = simulation.client()
+        add('first').result()
+        simulation.run(1)
+        for link in permutations(simulation.names, 2):
+            simulation.network.disturb(LinkConditions(delay=0.04), *link)
+        simulation.network.cut([(leader.name, client.name)])  # only the responses are lost
+        calls = [add(name) for name in names]
+        assert [call.result().results for call in calls] == [[f'{name} 0'] for name in names]
+        assert leader.machine.numbers == {name: [0] for name in ['first', *names]}

@@ -2,15 +2,16 @@
 
 import asyncio
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
 
 from consensual import ProcessorFailed, command, direct, with_timeout
 from consensual.collections import Queue
+from consensual.raft.driver.requests.lines import Line
 from consensual.testing import Simulation
-from tests.support.objects.shelf import start
+from tests.support.objects.shelf import in_virtual_time, start
 from tests.unit.handles.depot import Depot
 from tests.unit.handles.depot import simulation as simulation  # noqa: PLC0414 - a fixture
 
@@ -112,6 +113,22 @@ def test_follower_that_applies_late_gets_its_turn(simulation) -> None:
     simulation.run_until(lambda: turns['follower'] > 1, limit=4)
 
 
+@in_virtual_time
+@pytest.mark.parametrize('absent_sessions', [[], [3]])
+async def test_overtaken_waiter_is_woken_although_its_condition_was_never_seen_to_hold(
+    absent_sessions,
+) -> None:
+    """A follower may apply each change together with the command that consumes it."""
+    line, call = Line(wake_up_timeout=0.1), asyncio.Future[str]()
+    for session in absent_sessions:
+        line.record(session, now=1, was_applied=False)
+    line.join(1, call)
+    line.update(now=2, holds=False)
+    assert not call.done()
+    line.record(2, now=3, was_applied=True)
+    assert call.done()
+
+
 def test_work_and_take_share_the_jobs(simulation) -> None:
     async def handle(_: int) -> None:
         turns['work'] += 1
@@ -189,3 +206,28 @@ def test_exemption_and_its_error_concern_only_their_own_call() -> None:
         assert (exempt.result(), direct(Gate().enter)(1), waiting.is_done) == (1, 1, False)
     with pytest.raises(TypeError, match='add `when`'):
         command(unless=lambda _: True)(lambda _: None)
+
+
+@dataclass
+class Shop:
+    stock: dict[str, int] = field(default_factory=lambda: {'tea': 0})
+
+    @command(
+        when=lambda self, name: self.stock[name] > 0,
+        unless=lambda self, name: name not in self.stock,
+    )
+    def buy(self, name: str) -> str:
+        return 'sold' if name in self.stock else 'discontinued'
+
+    @command
+    def discontinue(self, name: str) -> None:
+        del self.stock[name]
+
+
+def test_exemption_of_a_waiting_call_is_checked_before_a_condition_that_would_raise() -> None:
+    with Simulation(Shop, is_watched=False, is_traced=False) as simulation:
+        (node,) = simulation.start_cluster(1)
+        buying = node.call(node.machine.buy('tea'))
+        simulation.run(1)
+        node.call(node.machine.discontinue('tea')).result()
+        assert buying.result() == 'discontinued'
