@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager
 from itertools import pairwise
+from unittest.mock import Mock
 
 import pytest
 
@@ -141,6 +142,24 @@ async def test_invalid_message_that_has_waited_ends_only_its_connection():
         await asyncio.sleep(0.1)
         assert bench.admitted == [0, 2]
         assert [*received(bad, CLOSE)]
+
+
+@in_virtual_time
+async def test_unexpected_error_in_a_message_that_has_waited_ends_its_connection(monkeypatch):
+    """Otherwise the client would wait for responses that never come."""
+    bench, errors = Bench(1), []
+    async with bench.connect(2) as [unlucky, other]:
+        asyncio.get_running_loop().set_exception_handler(lambda _, it: errors.append(it))
+        bench.send(other)
+        bench.send(unlucky)
+        with monkeypatch.context() as patch:
+            decode = Mock(side_effect=MemoryError)
+            patch.setattr('consensual.http.client.server.decode_requests', decode)
+            await asyncio.sleep(0.1)
+        bench.send(other)
+        await asyncio.sleep(0.1)
+        assert (unlucky.is_closing(), bench.admitted) == (True, [0, 2])
+    assert [type(each['exception']) for each in errors] == [MemoryError]
 
 
 @in_virtual_time
