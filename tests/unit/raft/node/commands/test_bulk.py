@@ -143,8 +143,9 @@ async def test_rounds_of_slow_commands_stay_within_the_timeout() -> None:
         (('\ud800', 1), UnicodeEncodeError),
         ('ab', InvalidParameters),
         ((1, 2), InvalidParameters),
+        (('add', 1, 2), InvalidParameters),
     ],
-    ids=['action', 'parameters', 'size', 'name', 'no pair', 'no name'],
+    ids=['action', 'parameters', 'size', 'name', 'no pair', 'no name', 'triple'],
 )
 async def test_refused_command_ends_the_call_after_those_before_it(bad: Any, cause: Any) -> None:
     commands = [*adding(5), bad, *adding(200, 6)]
