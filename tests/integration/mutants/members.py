@@ -89,8 +89,8 @@ MEMBERS = (
         'dropped_learner_ends_joint_consensus',
         Edit(
             LEARNERS,
-            '        or _promote_learners(state, leader)',
-            '        or (_promote_learners(state, leader) and False)',
+            '_promote_learners(state, leader)',
+            '(_promote_learners(state, leader) and False)',
         ),
         'no configuration follows C_old,new before that is committed (§6)',
         100,
