@@ -211,7 +211,7 @@ class _Challenges:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._used: dict[str, float] = {}  # the time of use, by nonce
+        self._used: dict[str, float] = {}  # the time of creation, by nonce
 
     @cached_property
     def _key(self) -> bytes:
@@ -228,14 +228,19 @@ class _Challenges:
         text, _, signature = nonce.rpartition('-')
         if not equals_secret(signature, _mac(self._key, text)):
             return False
-        age = self._clock() - float(text.partition('-')[0])
+        age = self._clock() - _creation_time(nonce)
         return age < CHALLENGE_TIMEOUT and nonce not in self._used
 
     def use(self, nonce: str) -> None:
         """Make a nonce invalid. Forget used nonces that are too old to be valid anyway."""
         now = self._clock()
         self._used = {one: at for one, at in self._used.items() if now - at < CHALLENGE_TIMEOUT}
-        self._used[nonce] = now
+        # Not `now`: the nonce's time may be rounded up, so it would be forgotten while still valid.
+        self._used[nonce] = _creation_time(nonce)
+
+
+def _creation_time(nonce: str) -> float:
+    return float(nonce.partition('-')[0])
 
 
 def _normalise(url: URL) -> str:

@@ -237,6 +237,18 @@ async def test_proof_is_accepted_once_in_time_and_by_the_same_process() -> None:
             await exchange.run()
 
 
+@pytest.mark.parametrize('delay', [0, CHALLENGE_TIMEOUT + 0.0001, 10 * CHALLENGE_TIMEOUT])
+async def test_proof_stays_used_after_another_handshake(delay: float) -> None:
+    """The time in a challenge is rounded, so it can be later than the time of its use."""
+    now = 0.0006
+    exchange = Exchange(HandshakeServer(URL('http://b'), TOKEN, clock=lambda: now))
+    await exchange.run()
+    used = exchange.requests[-1]
+    now += delay
+    await exchange.run()
+    assert exchange.answer(used).status == 401
+
+
 async def test_proof_is_not_accepted_again_by_another_copy_of_the_unused_server() -> None:
     """Each worker of a preloading server gets such a copy."""
     server = HandshakeServer(URL('http://b'), TOKEN)
