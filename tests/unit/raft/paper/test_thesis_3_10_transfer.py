@@ -184,11 +184,15 @@ def test_leader_votes_for_the_target_of_its_transfer():
 def test_leader_appends_no_configuration_after_timeout_now():
     """The target would lack that entry, and could lose its election."""
     core = settled_leader()
+    core.attach('e', request='learner')
+    core.answer_inquire('e')
+    core.acknowledge_all('b', 'c')
     core.attach('d')
     core.transfer('b')
     assert core.drain(TimeoutNow) == [TimeoutNow(route('a', 'b'), term=2)]
     before = core.entries
-    core.answer_inquire('d')
+    core.answer_inquire('d')  # d could become a learner
+    core.acknowledge_all('e')  # and e a voter
     assert core.entries == before
 
 

@@ -4,7 +4,16 @@ import pytest
 
 from consensual.raft.core.events import ReplyReceived
 from consensual.raft.core.membership import peer_urls, peer_urls_key
-from consensual.raft.core.messages import AppendEntries, ChangeMembership, Inquire, Reason, Refused
+from consensual.raft.core.messages import (
+    Accepted,
+    AppendEntries,
+    ChangeMembership,
+    Inquire,
+    InquireReply,
+    Reason,
+    Refused,
+    Reply,
+)
 from tests.support.core import Core, leader_core, settled_leader
 from tests.support.core_values import (
     ATTACH_TIMEOUT,
@@ -48,6 +57,83 @@ def test_new_node_is_asked_again_if_it_was_restarting():
     core.send_heartbeats(HEARTBEAT, 'b', 'c')
     core.answer_inquire('d')
     assert core.state.configuration == configuration('abc', learners='d')
+
+
+# Attachments that run side by side.
+
+
+def test_nodes_that_reply_together_are_added_one_configuration_at_a_time():
+    """A configuration is appended only once its predecessor is committed (§6)."""
+    core = settled_leader()
+    replies = []
+    for id_ in 'de':
+        core.attach(id_, request=id_)
+        empty = InquireReply(route(id_, 'a'), is_empty=True)
+        replies.append(ReplyReceived(core.sent(Inquire, id_), empty))
+    core.step(*replies)
+    assert len(core.state.configuration.learners) == 1
+    core.acknowledge_all('b')
+    assert {*core.state.configuration.learners} == {member('d'), member('e')}
+
+
+@pytest.mark.parametrize(('order', 'added'), [('odef', 'o'), ('doef', 'de')])
+def test_only_nodes_that_join_by_themselves_share_a_configuration(order, added):
+    """An operator attaches o, and looks for that request in the log. Node f replies late."""
+    core = settled_leader()
+    replies = {}
+    for id_ in order:
+        core.ask(ChangeMembership(route('a' if id_ == 'o' else id_, 'a'), id_, [address(id_)]))
+        empty = InquireReply(route(id_, 'a'), is_empty=True)
+        replies[id_] = ReplyReceived(core.sent(Inquire, id_), empty)
+    late = replies.pop('f')
+    core.step(*replies.values())
+    assert {it.id for it in core.state.configuration.learners} == {*added}
+    core.step(late)
+    core.acknowledge_all('b')
+    assert sorted(it.id for it in core.state.configuration.learners) == sorted(order)
+
+
+def test_silent_node_delays_neither_the_addition_nor_the_promotion_of_another():
+    core = settled_leader()
+    for id_ in 'de':
+        core.attach(id_, request=id_)
+    core.answer_inquire('e')
+    core.acknowledge_all(*'bce')
+    assert core.state.configuration == configuration('abce')
+
+
+def attach_d(core: Core, sender: str, request: str) -> Reply | None:
+    """Ask for d to be attached: as an operator on the member a, or as d itself."""
+    return core.ask(ChangeMembership(route(sender, 'a'), request, attach=[address('d')]))
+
+
+@pytest.mark.parametrize(('first', 'second'), [('a', 'a'), ('a', 'd'), ('d', 'd')])
+def test_pending_attachment_blocks_another_of_the_same_node(first, second):
+    """Otherwise each would restart the other, and a slow node would never join."""
+    core = settled_leader()
+    attach_d(core, first, 'first')
+    assert attach_d(core, second, 'second').reason == 'MembershipChangeInProgress'
+
+
+def test_request_of_an_operator_replaces_that_of_the_node():
+    """If both went on, the same incarnation could become a voter, and then a learner as well."""
+    core = settled_leader()
+    attach_d(core, 'd', 'own')
+    late = core.sent(Inquire, 'd')
+    assert isinstance(attach_d(core, 'a', 'operator'), Accepted)
+    core.answer_inquire('d')
+    core.acknowledge_all(*'bcd')
+    core.reply(late, InquireReply(route('d', 'a'), is_empty=True))
+    assert core.state.configuration == configuration('abcd')
+
+
+def test_members_that_lost_their_data_are_queried_together_and_each_only_once():
+    core = settled_leader('abcde')
+    for _ in range(4):
+        core.send_heartbeats(HEARTBEAT, 'b', 'c')
+        for request in core.drain(AppendEntries):
+            core.reply(request, Refused(Reason.INCARNATION, f'{request.route.receiver}2'))
+    assert sorted(it.incarnation_to_replace for it in core.drain(Inquire)) == ['d2', 'e2']
 
 
 # Learners.

@@ -178,6 +178,15 @@ def test_delayed_removal_spares_a_new_node_that_replies_in_place_of_the_member()
     assert core.ask(removal_of('c', 'c1')).reason == 'UnknownMember'
 
 
+def test_delayed_removal_spares_a_new_node_that_is_being_readmitted():
+    core = settled_leader()
+    core.time_out()
+    core.reply(core.sent(AppendEntries, 'c'), Refused(Reason.INCARNATION, 'c2'))
+    core.send_heartbeats(HEARTBEAT, 'b')
+    assert core.sent(Inquire, 'c').incarnation_to_replace == 'c2'
+    assert core.ask(removal_of('c', 'c1')).reason == 'UnknownMember'
+
+
 def test_delayed_removal_is_accepted_while_another_member_is_being_readmitted():
     core = settled_leader('abcd')
     core.time_out()
