@@ -3,6 +3,7 @@
 The voters are a, b and c, and x is a new node.
 """
 
+import pytest
 from msgspec.structs import replace
 
 from consensual.raft.core.bootstrap import find_obstacles
@@ -121,6 +122,14 @@ def test_member_that_lost_its_data_is_told_once_its_address_has_been_silent_for_
     assert is_told(ask_to_join(core, 'c', round_=2), 'no route')
 
 
+def test_member_that_replies_before_its_second_request_is_told_of_no_failure():
+    core = settled_leader()
+    core.send_heartbeats(2 * ELECTION_TIMEOUT, 'b')
+    ask_to_join(core, 'c')
+    core.reply(core.drain(AppendEntries, 'c')[-1], Refused(Reason.INCARNATION, 'new'))
+    assert ask_to_join(core, 'c', round_=2).reason == 'AlreadyMember'
+
+
 def test_member_is_not_called_unreachable_before_or_during_its_readmission():
     core = settled_leader()
     core.send_heartbeats(2 * ELECTION_TIMEOUT, 'b')
@@ -186,3 +195,19 @@ def test_cause_replaces_an_earlier_delay():
     core = stuck_node(is_replica=True)
     obstacle_after(core, Refused('TooLarge', 'earlier'))
     assert obstacle_after(core, FAILURE) == FAILURE.detail
+
+
+@pytest.mark.parametrize(
+    ('options', 'named'), [({'expected_voters': 3}, 'bc'), ({'is_replica': True}, 'bcd')]
+)
+def test_node_that_cannot_bootstrap_also_names_the_peers_that_it_cannot_reach(options, named):
+    """Node a replies, b is cut off, and c has a wrong URL. Nothing is known of d yet."""
+    core = Core('x', settings=replace(SETTINGS, peers=tuple(map(address, 'abcdx')), **options))
+    core.step(DeadlineReached())
+    core.reply(core.sent(Discover, 'a'), DiscoverReply(route('a', 'x')))
+    core.step(RequestFailed(core.sent(Discover, 'b'), 'no route'))
+    core.reply(core.sent(Discover, 'c'), Refused(Reason.MISROUTED, 'stranger'))
+    core.clock.now += ELECTION_TIMEOUT
+    core.step(DeadlineReached())
+    _, *obstacles = find_obstacles(core.state)
+    assert all(id_ in text.split() for id_, text in zip(named, obstacles, strict=True))
