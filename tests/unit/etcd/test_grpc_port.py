@@ -98,7 +98,17 @@ async def test_size_of_a_request_is_limited() -> None:
             'grpc: received message larger than max (3145736 vs. 2097152)',
         )
         assert await ask('auth/authenticate', {'password': 'x' * 20_000}) == too_large
+        assert await ask('watch', {'create_request': {'key': zeros(1 << 20)}}) == too_large
         assert await ask('kv/range', {'key': A}) == {}
+
+
+async def test_login_takes_no_memory_from_clients() -> None:
+    """Anybody can send a login."""
+    limits = RouteLimits()
+    limits.budgets.small.claim(1 << 40)
+    async with served_store(Guarded(), unread=limits) as port:
+        login = {'name': 'x' * 5000, 'password': 'sesame'}
+        assert await port.client.ask('auth/authenticate', login) == {'token': 'sesame'}
 
 
 async def test_invalid_and_unknown_calls_get_errors() -> None:
@@ -262,6 +272,7 @@ async def test_health_follows_the_leader_and_ends_watches_that_require_one(
         await cluster['a'].detach()
         assert await health.read() == {'status': 'NOT_SERVING'}
         assert await outcome_of(watch.read()) == await client.ask('maintenance/status') == no_leader
+        assert 'version' in await port.client.ask('maintenance/status')
         assert await port.client.ask('health/check', {'service': 'liveness'}) == {
             'status': 'SERVING'
         }

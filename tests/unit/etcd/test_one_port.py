@@ -39,6 +39,16 @@ async def by_grpc(url: URL, path: str, body: Any = None) -> Any:
         return await GrpcClient(channel).ask(path, body)
 
 
+def issue(folder: Path) -> tuple[TLS, bytes, bytes]:
+    """Return files for mutual TLS, the CA's certificate, and the key with its certificate."""
+    authority = trustme.CA()
+    pem = authority.issue_cert('127.0.0.1').private_key_and_cert_chain_pem
+    authority.cert_pem.write_to_path(folder / 'ca')
+    pem.write_to_path(folder / 'pem')
+    tls = TLS(folder / 'pem', folder / 'pem', folder / 'ca')
+    return tls, authority.cert_pem.bytes(), pem.bytes()
+
+
 async def test_json_reads_what_grpc_has_written_at_the_same_address() -> None:
     url = free_url()
     async with receiving(url), ClientSession() as session:
@@ -69,27 +79,70 @@ async def test_further_address_has_only_the_api_of_etcd() -> None:
 
 
 async def test_mutual_tls_holds_for_grpc_and_browsers_stay_with_http_1(tmp_path: Path) -> None:
-    authority = trustme.CA()
-    pem = authority.issue_cert('127.0.0.1').private_key_and_cert_chain_pem
-    authority.cert_pem.write_to_path(tmp_path / 'ca')
-    pem.write_to_path(tmp_path / 'pem')
-    tls = TLS(tmp_path / 'pem', tmp_path / 'pem', tmp_path / 'ca')
+    tls, authority, pem = issue(tmp_path)
     url = free_url().with_scheme('https')
 
     async def put(*identity: bytes) -> Any:
-        credentials = grpc.ssl_channel_credentials(authority.cert_pem.bytes(), *identity)
+        credentials = grpc.ssl_channel_credentials(authority, *identity)
         async with aio.secure_channel(url.authority, credentials, OPTIONS) as channel:
             return await GrpcClient(channel).ask('kv/put', {'key': A, 'value': B})
 
     browser: ssl.SSLContext = tls.client_context()
     browser.set_alpn_protocols(['h2', 'http/1.1'])
     async with receiving(url, ssl=tls):
-        assert await put(pem.bytes(), pem.bytes()) == {}
+        assert await put(pem, pem) == {}
         assert (await put())[0] == 'UNAVAILABLE'
         assert (await by_grpc(url, 'kv/put', {'key': A}))[0] == 'UNAVAILABLE'
         _, writer = await asyncio.open_connection(url.host, url.port, ssl=browser)
         assert writer.get_extra_info('ssl_object').selected_alpn_protocol() == 'http/1.1'
         writer.transport.abort()
+
+
+@pytest.mark.parametrize('has_grpc', [False, True])
+async def test_given_context_offers_http_2_only_with_grpc(has_grpc: bool, tmp_path: Path) -> None:
+    tls, _, _ = issue(tmp_path)
+    url, client = free_url('https'), tls.client_context()
+    client.set_alpn_protocols(['h2'])
+    node = Node.from_url(url, sender=Sender(url), state_machine=KeyValueStore())
+    async with node, Receiver(node, grpc=has_grpc, ssl=tls.server_context()):
+        _, writer = await asyncio.open_connection(url.host, url.port, ssl=client)
+        protocol = writer.get_extra_info('ssl_object').selected_alpn_protocol()
+        writer.transport.abort()
+    assert protocol == ('h2' if has_grpc else None)
+
+
+@pytest.mark.more
+async def test_members_ask_each_other_for_their_further_ports_over_tls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr('consensual.etcd.grpc.services.TIMEOUT', 60)
+    tls, authority, pem = issue(tmp_path)
+    further = {free_url('https'): free_url('https') for _ in range(2)}
+    a, b = (
+        Node.from_url(url, sender=Sender(url, ssl=tls), state_machine=KeyValueStore())
+        for url in further
+    )
+    credentials = grpc.ssl_channel_credentials(authority, pem, pem)
+    async with (
+        Receiver(a, grpc=True, ssl=tls) as first,
+        Receiver(b, grpc=True, ssl=tls) as second,
+        a,
+        b,
+    ):
+        await first.listen_for_etcd('127.0.0.1', further[a.url].port)
+        await second.listen_for_etcd('127.0.0.1', further[b.url].port)
+        await a.operations.solo()
+        await a.operations.attach_nodes([b.url])
+        async with aio.secure_channel(a.url.authority, credentials, OPTIONS) as channel:
+            listed = await GrpcClient(channel).ask('cluster/member/list')
+    assert {URL(member['clientURLs'][0]) for member in listed['members']} == {*further.values()}
+
+
+async def test_stopped_receiver_opens_no_further_address() -> None:
+    async with receiving(free_url()) as receiver:
+        await receiver.stop()
+        with pytest.raises(RuntimeError, match='not serving gRPC'):
+            await receiver.listen_for_etcd('127.0.0.1', free_url().port)
 
 
 async def test_clients_of_both_protocols_have_one_limit(monkeypatch: pytest.MonkeyPatch) -> None:

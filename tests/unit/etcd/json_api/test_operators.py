@@ -224,6 +224,14 @@ async def test_client_cannot_disarm_an_alarm_that_is_active() -> None:
         refusal = await ask(client, path, {'action': 'DEACTIVATE', **alarm}, Authorization='client')
         assert refusal[0] == 403
         assert await ask(client, path, {}, Authorization='client') == listed
+        assert await ask(client, path, {'alarm': 'CORRUPT'}, Authorization='client') == (200, {})
+
+
+async def test_every_member_is_listed_with_a_client_url() -> None:
+    """Clients switch to these URLs when their member fails."""
+    async with Stores('ab') as cluster, served(cluster['a']) as client:
+        _, listed = await ask(client, 'cluster/member/list')
+    assert [len(member['clientURLs']) for member in listed['members']] == [1, 1]
 
 
 async def test_hash_of_a_revision_is_the_same_on_all_members_and_after_further_writes() -> None:

@@ -6,18 +6,23 @@ import ssl
 import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, chdir
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trustme
+from aiohttp import ClientSession
+from cryptography.hazmat.primitives import serialization
 
 from consensual import TLS, BlockingClient, Client
 from consensual.http import Receiver, Sender
 from consensual.raft import Gauge, Node, Problem
+from consensual.raft.errors import InvalidParameters
 from consensual.testing.free_ports import free_url
 from consensual.tls import Reloading
+from tests.unit.http.peers import listening, reply_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
@@ -57,6 +62,51 @@ async def test_nodes_connect_with_a_new_authority_without_a_restart(tmp_path: Pa
         await a.operations.solo()
         await a.operations.attach_nodes([b.url])
         await b.ensure_linearizable()
+
+
+async def test_node_returns_to_its_first_authority_when_the_files_are_restored(
+    tmp_path: Path,
+) -> None:
+    tls = issue(tmp_path, trustme.CA())
+    paths = map(Path, (tls.certificate, tls.key, tls.authority))
+    first = {path: path.read_bytes() for path in paths}
+    async with node_with(tls) as node:
+        await connect(node, issue(tmp_path, trustme.CA()).client_context())
+        for path, content in first.items():
+            path.write_bytes(content)
+        await connect(node, tls.client_context())
+
+
+async def test_endpoint_that_is_not_a_node_can_use_certificate_files(tmp_path: Path) -> None:
+    tls = issue(tmp_path, trustme.CA())
+    async with listening(ssl=tls) as endpoint:
+        assert await reply_of(endpoint.url, own_url=free_url('https'), ssl=tls) == {'a': 1}
+
+
+@pytest.mark.parametrize(('is_mutual', 'status'), [(False, 403), (True, 200)])
+async def test_only_mutual_tls_replaces_the_check_of_the_host(
+    is_mutual: bool, status: int, tmp_path: Path
+) -> None:
+    tls = replace(issue(tmp_path, trustme.CA()), mutual=is_mutual)
+    async with (
+        node_with(tls) as node,
+        ClientSession(node.url) as session,
+        session.get('/status', headers={'Host': ':80'}, ssl=tls.client_context()) as response,
+    ):
+        assert response.status == status
+
+
+async def test_encrypted_key_is_refused_like_other_unusable_files(tmp_path: Path) -> None:
+    """A running node keeps its previous certificate only after this kind of error."""
+    tls = issue(tmp_path, trustme.CA())
+    path = tmp_path / 'node.key'
+    key = serialization.load_pem_private_key(path.read_bytes(), None)
+    encryption = serialization.BestAvailableEncryption(b'sesame')
+    path.write_bytes(
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption)
+    )
+    with pytest.raises(InvalidParameters, match='key is encrypted'):
+        tls.server_context()
 
 
 async def test_clients_load_a_renewed_certificate(tmp_path: Path) -> None:

@@ -146,6 +146,17 @@ async def test_request_without_memory_is_refused_and_tiny_ones_pass(
         others.release()
 
 
+async def test_login_takes_no_memory_from_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Anybody can send a login."""
+    monkeypatch.setattr('consensual.etcd.api.PATIENCE', 0.001)
+    limits = RouteLimits()
+    async with served(limits) as client:
+        others = limits.budgets.small.claim(1 << 40)
+        async with client.post('/v3/auth/authenticate', json={'password': SMALL}) as response:
+            assert 'authentication is not enabled' in await response.text()
+        others.release()
+
+
 async def test_memory_is_claimed_by_the_headers_and_released_with_the_connection() -> None:
     limits = RouteLimits()
     async with served(limits) as client, tcp_connection_to(client.make_url('')) as connection:

@@ -90,11 +90,19 @@ async def test_status_does_not_start_a_stopped_node() -> None:
 
 async def test_etcd_lists_a_client_url_only_for_the_node_that_is_asked() -> None:
     async with cluster_with_a_port(URLS) as cluster:
+        assert (await ask('POST', cluster.port / 'v3/kv/put', json={'key': 'YQ=='}))[0] == 200
         _, listed = await ask('POST', cluster.port / 'v3/cluster/member/list')
         member = {'ID': listed['members'][2]['ID']}
         _, left = await ask('POST', cluster.port / 'v3/cluster/member/remove', json=member)
     assert [it.get('clientURLs') for it in listed['members']] == [None, [str(cluster.port)], None]
     assert left['members'] == listed['members'][:2]
+
+
+async def test_etcd_lists_no_client_url_if_the_request_has_no_valid_host() -> None:
+    async with cluster_with_a_port(URLS[:2], client_token=CLIENT) as cluster:
+        url = cluster.port / 'v3/cluster/member/list'
+        _, listed = await ask('POST', url, CLIENT, headers={'Host': ''})
+    assert [it.get('clientURLs') for it in listed['members']] == [None, None]
 
 
 @pytest.mark.more
@@ -112,6 +120,7 @@ async def test_grpc_asks_no_member_for_its_port() -> None:
         await cluster.receiver.listen_for_etcd('127.0.0.1', further.port)
         async with aio.insecure_channel(further.authority, OPTIONS) as channel:
             listed = await GrpcClient(channel).ask('cluster/member/list', {})
+            assert await GrpcClient(channel).ask('kv/put', {'key': 'YQ=='}) == {}
     assert [it.get('clientURLs') for it in listed['members']] == [None, [str(further)]]
     assert requests == []
 

@@ -89,6 +89,12 @@ async def test_cookie_only_allows_reading_the_page() -> None:
             assert (await ask(client, method, path, headers=headers)).status == 401
 
 
+async def test_session_without_a_token_does_not_replace_the_check_of_the_host() -> None:
+    async with make_node() as node, served(node, access=Access()) as client:
+        headers = await log_in(client) | {'Host': ''}
+        assert (await ask(client, 'GET', '/page/state', headers=headers)).status == 403
+
+
 async def test_logout_ends_the_session_also_for_a_copy_of_its_cookie() -> None:
     """Other browsers stay logged in."""
     async with make_node() as node, served(node, access=Guarded()) as client:
@@ -156,6 +162,14 @@ async def test_state_machine_without_keys_has_none_on_the_page() -> None:
         state = (await ask(client, 'GET', '/page/state')).result
         assert (state['leader'], state['has_keys']) == ('a', False)
         assert (await ask(client, 'GET', '/page/keys')).status == 404
+
+
+async def test_state_has_the_fields_that_the_page_reads() -> None:
+    """Without `needs_token`, for example, the page would offer no logout."""
+    async with make_node() as node, served(node, access=Guarded()) as client:
+        state = (await ask(client, 'GET', '/page/state', headers=LOGIN)).result
+    assert (state['needs_token'], state['accepts_peers']) == (True, True)
+    assert {'application', 'locks', 'metrics', 'rows_without_locks', 'tables'} <= state.keys()
 
 
 async def test_keys_and_values_arrive_as_text() -> None:

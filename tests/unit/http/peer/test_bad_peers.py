@@ -17,6 +17,7 @@ from consensual.testing.conformance.transport.harness import FakeNode, echo
 from consensual.testing.free_ports import free_url
 from tests.support.host_names import resolve_names
 from tests.support.http.raw_connections import REPLY, RawConnection, fake_server
+from tests.support.waiting import until
 from tests.unit.http.peers import listening, sending_to
 
 pytestmark = pytest.mark.asyncio
@@ -128,6 +129,24 @@ async def test_concurrent_calls_on_a_connection_are_limited() -> None:
         refused = [result for result in results if isinstance(result, ReceiverUnavailable)]
         assert len(refused) == 5
         assert await send({'a': 1}) == {'a': 1}
+
+
+async def test_bytes_of_the_calls_in_progress_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr('consensual.http.peer.server.CALL_BYTES', 1000)
+    may_reply = asyncio.Event()
+
+    async def answer(message: Any) -> Any:
+        if message:
+            await may_reply.wait()
+        return {}
+
+    async with listening(answer) as fake_node, sending_to(fake_node.url) as send:
+        large = asyncio.create_task(send({'text': 'x' * 2000}))
+        await until(lambda: fake_node.arrived)
+        with pytest.raises(ReceiverUnavailable, match='too many'):
+            await send({})
+        may_reply.set()
+        assert await large == await send({}) == {}
 
 
 def node_at(url: URL) -> Node:

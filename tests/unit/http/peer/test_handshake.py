@@ -99,6 +99,17 @@ async def test_fake_node_cannot_relay_the_handshake(*, is_reflected: bool) -> No
     assert statuses == ['401', '403']  # the challenge, and the refusal of the proof
 
 
+@pytest.mark.parametrize('token', [None, TOKEN])
+async def test_refusal_by_a_proxy_is_not_blamed_on_the_token(token: str | None) -> None:
+    async def refuse(connection: RawConnection) -> None:
+        await connection.receive_http()
+        connection.send_http('HTTP/1.1 401 Unauthorized', {})
+
+    async with fake_server(refuse) as url:
+        with pytest.raises(ReceiverUnavailable, match='not from a node'):
+            await reply_of(url, token=token)
+
+
 async def test_redirect_is_not_followed() -> None:
     """Otherwise the messages for one node would reach another one."""
 

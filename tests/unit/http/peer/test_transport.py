@@ -7,6 +7,7 @@ import asyncio
 import ssl
 from threading import Thread
 from typing import Any
+from weakref import WeakSet
 
 import msgspec
 import pytest
@@ -58,6 +59,24 @@ async def test_receiver_on_a_network_address_needs_tokens_or_insecure(host: str)
             Receiver(fake_node, host=host, **tokens)
     Receiver(fake_node, host=host, peer_token=TOKEN, client_token=TOKEN)
     Receiver(fake_node, host=host, insecure=True)
+
+
+async def test_tls_replaces_tokens_only_if_it_requires_certificates() -> None:
+    fake_node = FakeNode(URL('https://0.0.0.0:1'), echo)  # the receivers are never started
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    for mode in ssl.CERT_NONE, ssl.CERT_OPTIONAL:
+        context.verify_mode = mode
+        with pytest.raises(InsecureAddress):
+            Receiver(fake_node, ssl=context)
+    context.verify_mode = ssl.CERT_REQUIRED
+    Receiver(fake_node, ssl=context)
+
+
+@pytest.mark.parametrize('name', ['peer_token', 'client_token', 'operator_token'])
+async def test_empty_list_of_tokens_is_refused(name: str) -> None:
+    """Otherwise the node would seem to be protected, but require no token."""
+    with pytest.raises(InvalidParameters, match='tokens'):
+        Receiver(FakeNode(URL('http://127.0.0.1:1'), echo), **{name: []})
 
 
 @pytest.mark.parametrize('token', ['', ' ', ' x', 'x\n', 'ключ', 5])
@@ -236,6 +255,37 @@ async def test_node_is_told_only_of_the_loss_of_the_last_connection_of_a_peer() 
         assert lost == [other_url]
         await second.close()
         await leaving.close()
+
+
+async def test_node_that_was_not_started_answers_its_first_message() -> None:
+    node = Node.from_url(url := free_url(), sender=Sender(url))
+    async with asyncio.timeout(60), Receiver(node):
+        try:
+            await (await connected_sender(node, free_url())).close()
+        finally:
+            await node.stop()
+
+
+async def test_lost_connection_cancels_its_calls_at_the_receiver() -> None:
+    """The limits are for one connection, so such calls could otherwise add up without limit."""
+    reply = asyncio.Future[Any]()
+    async with listening(lambda _: reply) as fake_node:
+        async with connection_to(fake_node.url / 'raft') as connection:
+            connection.send(KIND, 7, MESSAGE)
+            await until(lambda: fake_node.arrived)
+        await until(reply.cancelled)
+
+
+async def test_connection_does_not_keep_the_tasks_of_answered_calls() -> None:
+    tasks = WeakSet[Any]()
+
+    async def answer(message: Any) -> Any:
+        tasks.add(asyncio.current_task())
+        return message
+
+    async with listening(answer) as fake_node, sending_to(fake_node.url) as send:
+        await send({})
+        await until(lambda: not tasks)
 
 
 async def test_lost_connection_fails_its_calls_immediately() -> None:
