@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import ClientSession, CookieJar
@@ -12,6 +13,7 @@ from consensual.http.dashboard import routes
 from consensual.http.dashboard.routes import load_page
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
+from consensual.raft.overview import Table
 from tests.support.cluster import NodeCluster
 from tests.support.http.serving import Client, Guarded, ask, served
 from tests.unit.http.listeners import listening
@@ -162,6 +164,24 @@ async def test_state_machine_without_keys_has_none_on_the_page() -> None:
         state = (await ask(client, 'GET', '/page/state')).result
         assert (state['leader'], state['has_keys']) == ('a', False)
         assert (await ask(client, 'GET', '/page/keys')).status == 404
+
+
+async def test_session_cannot_run_a_query_of_the_application_that_is_named_range() -> None:
+    asked = list[object]()
+    machine = SimpleNamespace(processors={}, queries={'range': asked.append})
+    node = Node.from_url('memory://a', sender=communication.Sender([], {}), state_machine=machine)
+    async with node, served(node, access=Guarded()) as client:
+        assert await node.solo() is None
+        answer = await ask(client, 'GET', '/page/keys', headers=await log_in(client))
+    assert (answer.status, asked) == (404, [])
+
+
+async def test_page_gets_the_tables_of_parts_unless_they_are_empty() -> None:
+    tables = [Table('Jobs', ['name'], [('a',)]), Table('Workers', ['name'], [])]
+    async with make_node() as node, served(node) as client:
+        node.measure_parts = lambda **_: tables
+        state = (await ask(client, 'GET', '/page/state')).result
+    assert ([table['title'] for table in state['tables']], state['metrics']) == (['Jobs'], [])
 
 
 async def test_state_has_the_fields_that_the_page_reads() -> None:

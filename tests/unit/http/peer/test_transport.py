@@ -6,6 +6,7 @@ See docs/design.md §4, "Trust" and "Elections".
 import asyncio
 import ssl
 from threading import Thread
+from types import SimpleNamespace
 from typing import Any
 from weakref import WeakSet
 
@@ -269,7 +270,8 @@ async def test_node_that_was_not_started_answers_its_first_message() -> None:
 async def test_lost_connection_cancels_its_calls_at_the_receiver() -> None:
     """The limits are for one connection, so such calls could otherwise add up without limit."""
     reply = asyncio.Future[Any]()
-    async with listening(lambda _: reply) as fake_node:
+    fake_node = FakeNode(free_url(), lambda _: reply)
+    async with Receiver(SimpleNamespace(url=fake_node.url, receive=fake_node.receive)):
         async with connection_to(fake_node.url / 'raft') as connection:
             connection.send(KIND, 7, MESSAGE)
             await until(lambda: fake_node.arrived)
