@@ -138,6 +138,12 @@ async def test_members_ask_each_other_for_their_further_ports_over_tls(
     assert {URL(member['clientURLs'][0]) for member in listed['members']} == {*further.values()}
 
 
+async def test_node_without_a_store_serves_http_although_grpc_is_allowed() -> None:
+    node = Node.from_url(url := free_url(), sender=Sender(url))
+    async with node, Receiver(node, grpc=True), ClientSession(url) as session:
+        assert (await session.get('/status')).status == 200
+
+
 async def test_stopped_receiver_opens_no_further_address() -> None:
     async with receiving(free_url()) as receiver:
         await receiver.stop()
