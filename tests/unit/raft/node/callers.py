@@ -6,10 +6,10 @@ from collections.abc import Awaitable
 from itertools import count
 from typing import Any
 
-from consensual.raft import Node
+from consensual.raft import MessageKind, Node, ReceiverUnavailable
 from consensual.raft.calls.bulk import Round
 from consensual.raft.errors import BulkFailed
-from tests.support.cluster import HEARTBEAT
+from tests.support.cluster import HEARTBEAT, Deliver, NodeCluster
 
 
 async def start(call: Awaitable[Any]) -> 'asyncio.Future[Any]':
@@ -17,6 +17,18 @@ async def start(call: Awaitable[Any]) -> 'asyncio.Future[Any]':
     future = asyncio.ensure_future(call)
     await asyncio.sleep(HEARTBEAT)
     return future
+
+
+def keep_a_learner(cluster: NodeCluster, name: str) -> None:
+    """Let a joining node serve calls, while its leader never learns that it has caught up."""
+
+    async def hide_progress(deliver: Deliver) -> Any:
+        reply = await deliver()
+        if cluster[name].status.last_index:
+            raise ReceiverUnavailable('the reply is lost')
+        return reply
+
+    cluster.network.add(hide_progress, receiver=name, kinds=[MessageKind.APPEND_ENTRIES])
 
 
 class Single:

@@ -8,7 +8,7 @@ from consensual.raft.driver.apply.failures import LIMIT, Failures
 from consensual.raft.driver.checks.divergence import INTERVAL
 from consensual.raft.errors import ProcessorFailed, SnapshotFailed
 from tests.support.cluster import NodeCluster, join
-from tests.support.marks import in_virtual_time
+from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.support.objects.clusters import use_protocol
 from tests.unit.raft.node.diverging import NOTICED
 from tests.unit.raft.node.guests import Guests, reports
@@ -136,3 +136,48 @@ async def test_failures_that_a_writer_has_forgotten_are_outside_of_its_record():
     reader.add(2, 'add', error)
     reader.check(record := writer.record(LIMIT + 2))
     assert (record.after, reader.lost) == (2, None)
+
+
+@pytest.mark.parametrize('cure', ['reset', 'snapshot'])
+@pytest.mark.more
+async def test_node_compacts_its_log_again_once_its_state_is_replaced(cure):
+    async with NodeCluster('', heartbeat=1, snapshot_every=20) as cluster:
+        await form(cluster, 'a')
+        await cluster['a'].execute('add', 'x')
+        await asyncio.sleep(2 * INTERVAL)
+        node = cluster.make('r', state_machine=Guests('x'))
+        await cluster['a'].operations.attach_nodes([node.url], voter=False)
+        await cluster.until(lambda: reports(node))
+        if cure == 'reset':
+            await node.operations.leave()
+            await node.operations.reset()
+            await node.operations.solo()
+        else:
+            cluster.network.cut_off('r')
+            await asyncio.sleep(7)  # until the leader keeps no entries for it
+            for _ in range(25):
+                await cluster['a'].execute('add', 'y')
+            await cluster['a'].operations.take_snapshot()
+            cluster.network.heal()
+        await node.execute('add', 'z')
+        await node.operations.take_snapshot()
+        assert reports(node) == []
+
+
+@needs_virtual_time
+async def test_failed_timer_is_known_by_the_index_of_its_context():
+    """The records of failures in existing logs have that index."""
+    indexes = []
+
+    def ring(_, *, context):
+        indexes.append(context.index)
+        if len(indexes) == 4:  # the replay of the second timer of a batch
+            raise MemoryError
+
+    processors = {'set': lambda _, *, context: context.call_later(0, 'ring'), 'ring': ring}
+    async with NodeCluster('', heartbeat=1, processors=processors) as cluster:
+        await form(cluster, 'a')
+        await asyncio.gather(*(cluster['a'].execute('set') for _ in range(2)))
+        await restart(cluster, {'a': Guests()})
+        (report,) = reports(cluster['a'])
+        assert f'index {indexes[1]}' in report

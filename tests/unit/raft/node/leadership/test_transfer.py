@@ -43,9 +43,11 @@ async def test_transfer_makes_the_given_node_leader(caller: str, target: str) ->
 @pytest.mark.parametrize('caller', 'abc')
 async def test_transfer_without_a_target_makes_another_voter_leader(caller: str) -> None:
     async with NodeCluster('abc') as cluster:
-        old = cluster.leader
+        old, term = cluster.leader, cluster.leader.status.term
         assert await cluster[caller].transfer_leadership() is None
+        await asyncio.sleep(HEARTBEAT)  # a repeated request would cause a second transfer
         await cluster.until_led('abc')
+        assert cluster.leader.status.term == term + 1
         assert cluster.leader is not old
         assert names_of(cluster.leader.status.voters) == 'abc'
 

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from consensual.raft import MessageKind
-from consensual.raft.errors import InvariantViolated, ProcessorFailed
+from consensual.raft import CommandHandler, MessageKind
+from consensual.raft.errors import InvariantViolated, OutcomeUnknown, ProcessorFailed
 from consensual.raft.interfaces import MachineHooks
 from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, cut
@@ -205,3 +205,44 @@ async def test_waiting_reader_does_not_see_the_state_after_a_failed_migration(re
         cluster.network.heal()
         with pytest.raises(InvariantViolated, match='could not be migrated'):
             await read
+
+
+async def test_node_stops_if_its_state_machine_cannot_be_reset() -> None:
+    """Otherwise it would take its old state into the next cluster."""
+
+    class Unerasable(Ledger):
+        def reset(self) -> None:
+            raise OSError('read-only')
+
+    async with NodeCluster('a', state_machine=Unerasable()) as cluster:
+        node = cluster['a']
+        await node.operations.leave()
+        with pytest.raises(OutcomeUnknown, match='read-only'):
+            await node.operations.reset()
+        with pytest.raises(InvariantViolated, match='make a new Node'):
+            await node.start()
+
+
+async def test_async_handler_that_raises_invariant_violated_fails_alone() -> None:
+    async def give_up(_: Any) -> None:
+        raise InvariantViolated('cannot continue')
+
+    async with NodeCluster('a', processors={'give up': give_up}) as cluster:
+        with pytest.raises(ProcessorFailed):
+            await cluster['a'].execute('give up')
+        assert await cluster['a'].execute('add') == 1
+
+
+async def test_lease_end_handler_stops_the_node_even_after_an_async_one() -> None:
+    def give_up(_: Any) -> None:
+        raise InvariantViolated('cannot continue')
+
+    processors = {
+        'first': CommandHandler(lambda _: asyncio.sleep(0), at_lease_end=True),
+        'second': CommandHandler(give_up, at_lease_end=True),
+    }
+    async with NodeCluster('a', processors=processors) as cluster:
+        async with cluster['a'].lease(ttl=5):
+            pass
+        with pytest.raises(InvariantViolated, match='cannot continue'):
+            await cluster['a'].execute('add')

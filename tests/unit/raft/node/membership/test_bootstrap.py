@@ -356,3 +356,17 @@ async def test_upgrade_waits_for_the_last_node_and_names_it() -> None:
         upgrade = asyncio.create_task(cluster['a'].operations.upgrade())
         await start(cluster, 'c')
         assert await upgrade == cluster['a'].status.in_use
+
+
+async def test_leader_of_a_cluster_that_is_still_forming_serves_nothing() -> None:
+    """Another cluster may replace it, in which a read or a session of this one would be wrong."""
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
+        cluster.network.add(cut, receiver='c', kinds=[MessageKind.APPEND_ENTRIES])
+        await start(cluster, 'abc')
+        node = await cluster.until_led('ab')
+        outcomes = await asyncio.gather(
+            node.ensure_linearizable(timeout=ELECTION_TIMEOUT),
+            node.client_sessions.open_session(ELECTION_TIMEOUT).future,
+            return_exceptions=True,
+        )
+        assert [*map(type, outcomes)] == [ClusterForming] * 2

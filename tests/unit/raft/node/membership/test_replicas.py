@@ -146,6 +146,7 @@ async def test_only_a_replica_without_a_storage_leaves_when_it_stops() -> None:
             async with node:
                 assert await node.execute('add') == count
             await cluster.until(lambda: roles(cluster['a']) == ('a', 's'), 0.2)
+            assert node.status.failure is None
 
 
 async def test_replica_that_leaves_does_not_wait_for_its_commands() -> None:

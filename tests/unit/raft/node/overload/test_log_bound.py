@@ -10,8 +10,9 @@ from consensual.storage import MemoryStorage
 from tests.support.cluster import NodeCluster, names_of, urls_of
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.limits import set_limits
-from tests.support.marks import in_virtual_time
+from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.support.storages import Gate
+from tests.unit.raft.node.callers import LOCAL
 from tests.unit.raft.node.snapshotting_cluster import PausableExecutor
 
 pytestmark = in_virtual_time
@@ -138,3 +139,21 @@ async def test_node_that_cannot_compact_keeps_its_log_and_goes_on(machine):
     async with Stallable('a', state_machine=machine()) as cluster:
         await cluster.fill('a')
         assert cluster.log_size('a') > COUNT * len(TEXT)
+
+
+@pytest.mark.parametrize('name', ['a', 'b'], ids=['leader', 'follower'])
+@pytest.mark.parametrize('kind', LOCAL)
+@needs_virtual_time
+@pytest.mark.more
+async def test_calls_are_refused_until_the_log_of_the_leader_has_room_again(kind, name):
+    async def fill():
+        for _ in range(COUNT):
+            await caller.execute('measure', TEXT, timeout=0.5)
+
+    async with Stallable('ab') as cluster:
+        caller = kind(cluster[name])
+        await cluster.hang('a', 'snapshot')
+        with pytest.raises(Overloaded, match='log is full'):
+            await fill()
+        cluster.before_stop()
+        await caller.execute('add', timeout=1)

@@ -164,3 +164,28 @@ async def test_steady_callers_with_a_long_backlog_are_all_served():
     async with Workshops('a', heartbeat=1) as cluster:
         await asyncio.gather(*(work() for _ in range(70)))  # a backlog of 3.5 s
         assert len(cluster.ledgers['a'].entries) == 210
+
+
+@needs_virtual_time
+async def test_urgent_command_overtakes_a_burst_whose_callers_are_patient():
+    async with Workshops('a', heartbeat=1) as cluster:
+        node = cluster['a']
+        await node.execute('work', COST)
+        burst = asyncio.gather(*(node.execute('work', COST, timeout=60) for _ in range(40)))
+        await asyncio.sleep(COST)
+        await node.execute('finish', timeout=1)
+        await burst
+
+
+@pytest.mark.parametrize('delayed', ['handler', 'commit'])
+@needs_virtual_time
+async def test_command_with_less_time_than_an_earlier_one_has_waited_is_refused(delayed):
+    async with Workshops('ab', heartbeat=2) as cluster:
+        await cluster['b'].execute('add')
+        if delayed == 'commit':
+            cluster.network.add(delay(8), sender='b')
+        earlier = cluster['a' if delayed == 'handler' else 'b'].execute('work', 8, timeout=30)
+        waiting = asyncio.create_task(earlier)
+        await asyncio.sleep(5)
+        assert await outcome_of(cluster['b'].execute('add', timeout=1)) == 'Overloaded'
+        await waiting

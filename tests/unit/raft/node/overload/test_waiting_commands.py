@@ -6,9 +6,10 @@ import weakref
 
 import pytest
 
-from consensual.raft import Node
+from consensual.raft import CommandHandler, MessageKind, Node
 from consensual.raft.errors import ConsensualError, NoLeader, Overloaded
-from tests.support.cluster import ELECTION_TIMEOUT, NodeCluster
+from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, delay
+from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time, needs_virtual_time
 
 pytestmark = in_virtual_time
@@ -111,3 +112,33 @@ async def test_calls_that_timed_out_take_no_memory(call: str) -> None:
         assert len(errors) == 100
         # The node may still refer to the latest error.
         assert sum(error() is not None for error in errors) <= 1
+
+
+async def test_urgent_command_is_accepted_when_ordinary_ones_fill_the_memory(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr('consensual.raft.driver.requests.commands.MAX_WAITING_SIZE', 5000)
+    async with NodeCluster('a', processors={'end': CommandHandler(str, urgent=True)}) as cluster:
+        calls = [cluster['a'].execute(action, 1) for action in ['add'] * 50 + ['end']]
+        *_, ordinary, urgent = await asyncio.gather(*calls, return_exceptions=True)
+        assert (type(ordinary), urgent) == (Overloaded, '1')
+
+
+@pytest.mark.parametrize(
+    'limit', [{'pending_limit': 4}, {'pending_size_limit': 400}, {'proposal_limit': 400}], ids=min
+)
+@needs_virtual_time
+async def test_follower_sends_a_burst_in_limited_parts_and_in_order(
+    limit: dict[str, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first part is slow, so that any other part that was in flight would overtake it."""
+    set_limits(monkeypatch, **limit)
+    async with NodeCluster('ab') as cluster:
+        await cluster['b'].execute('add')
+        cluster.network.sent.clear()
+        cluster.network.add(delay(3 * HEARTBEAT), kinds=[MessageKind.PROPOSE])
+        burst = asyncio.gather(*(cluster['b'].execute('add', 'x' * 100) for _ in range(20)))
+        await asyncio.sleep(HEARTBEAT / 1000)
+        cluster.network.heal()
+        assert await burst == [*range(2, 22)]
+        assert cluster.network.sent['b', 'a', MessageKind.PROPOSE] >= 4

@@ -26,6 +26,7 @@ from tests.support.cluster import (
     jitter,
 )
 from tests.support.marks import in_virtual_time, needs_virtual_time
+from tests.unit.raft.node.callers import start
 
 pytestmark = in_virtual_time
 
@@ -323,3 +324,39 @@ async def test_read_does_not_wait_for_the_processor_of_a_later_command() -> None
         cluster.network.remove(rule)
         await read
         assert ledger.entries == [1]
+
+
+async def test_read_that_arrives_during_a_request_gets_an_index_of_its_own() -> None:
+    """Both reads then wait for their entries, and the later one must not displace the earlier."""
+    async with NodeCluster('abc') as cluster:
+        cluster.network.add(delay_reply(2 * HEARTBEAT), kinds=[MessageKind.READ_INDEX])
+        cluster.ledgers['b'].gate.clear()
+        await cluster['a'].execute('add when open', 1)
+        first = await start(cluster['b'].query('entries'))
+        await cluster['a'].execute('add', 2)
+        second = await start(cluster['b'].query('entries'))
+        await asyncio.sleep(4 * HEARTBEAT)
+        cluster.ledgers['b'].gate.set()
+        assert await first in ([1], [1, 2])
+        assert await second == [1, 2]
+
+
+async def test_failed_read_does_not_hold_up_those_in_a_cluster_with_a_shorter_log() -> None:
+    async with NodeCluster('abc') as cluster:
+        node = cluster['c']
+        cluster.network.add(cut, receiver='c')
+        for number in range(5):
+            await cluster['a'].execute('add', number)
+        with pytest.raises(Overloaded):
+            await node.ensure_linearizable(timeout=HEARTBEAT)
+        async with asyncio.timeout(5):
+            await node.operations.solo()
+        assert await node.query('entries') == []
+
+
+async def test_lost_request_is_sent_again_to_the_same_leader() -> None:
+    async with NodeCluster('ab') as cluster:
+        cluster.network.add(cut, kinds=[MessageKind.READ_INDEX])
+        read = await start(cluster['b'].query('entries'))
+        cluster.network.heal()
+        assert await read == []

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft import Node
+from consensual.raft import MessageKind, Node
 from consensual.raft.errors import (
     ClusterError,
     InvalidParameters,
@@ -20,12 +20,16 @@ from consensual.raft.errors import (
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
+    Deliver,
     NodeCluster,
+    cut,
+    delay,
     hang,
     jitter,
     swallow_reply,
 )
 from tests.support.marks import in_virtual_time, seeds
+from tests.unit.raft.node.callers import CLIENTS, ClientSingle
 
 pytestmark = in_virtual_time
 
@@ -265,3 +269,48 @@ async def test_repr_of_a_call_does_not_show_its_parameters() -> None:
         call = sessions.execute('add', '"sesame"', session=session, sequence=0, lowest=0, timeout=5)
         assert repr(call) == "PendingCommand('add', 11 characters)"
         await call.future
+
+
+async def test_sessions_that_are_opened_together_differ() -> None:
+    async with NodeCluster('a') as cluster:
+        first, second = await asyncio.gather(*(open_session(cluster['a']) for _ in range(2)))
+        assert first != second
+
+
+async def test_command_in_the_session_of_internal_entries_is_not_reported_as_applied() -> None:
+    async with NodeCluster('a') as cluster:
+        with pytest.raises(SessionLost):
+            await submit(cluster['a'], session=0, sequence=0, value=7)
+        assert cluster.ledgers['a'].entries == []
+
+
+@pytest.mark.parametrize('kind', CLIENTS)
+async def test_client_command_waits_until_a_restarted_node_knows_the_active_version(
+    kind: type[ClientSingle],
+) -> None:
+    async with NodeCluster('ab') as cluster:
+        client = kind(cluster['a'])
+        await client.execute('add')
+        cluster.network.add(delay(HEARTBEAT), kinds=[MessageKind.GET_REPORT])
+        client.node = cluster.recover('b', changes=['new'])
+        await client.node.start()
+        assert await client.execute('add') == 2
+
+
+async def test_node_with_the_same_seed_does_not_use_a_session_at_the_end_of_its_log() -> None:
+    """The other nodes have applied a command in it, which this node has not received."""
+
+    async def cut_after_the_opening(deliver: Deliver) -> Any:
+        if cluster['c'].status.last_index > last_index:
+            cluster.network.add(cut, receiver='c')
+        return await deliver()
+
+    async with NodeCluster('abc') as cluster:
+        await cluster.recover('c', random=Random(1)).ensure_linearizable()
+        last_index = cluster['c'].status.last_index
+        cluster.network.add(cut_after_the_opening, kinds=[MessageKind.PROPOSE])
+        await cluster['c'].enqueue('add', 'old', timeout=HEARTBEAT)
+        node = cluster.recover('c', random=Random(1))
+        cluster.network.heal()
+        await node.execute('add', 'new')
+        assert cluster.ledgers['c'].entries == ['old', 'new']

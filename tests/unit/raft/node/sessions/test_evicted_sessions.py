@@ -6,9 +6,20 @@ from collections.abc import Awaitable
 import pytest
 
 from consensual.raft import MessageKind, Node
-from consensual.raft.errors import OutcomeUnknown
-from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, NodeCluster, cut, delay, lose_reply
-from tests.support.marks import in_virtual_time
+from consensual.raft.errors import OutcomeUnknown, SessionLost
+from tests.support.cluster import (
+    ELECTION_TIMEOUT,
+    HEARTBEAT,
+    Deliver,
+    NodeCluster,
+    cut,
+    delay,
+    delay_reply,
+    lose_reply,
+)
+from tests.support.limits import set_limits
+from tests.support.marks import in_virtual_time, needs_virtual_time
+from tests.unit.raft.node.callers import CLIENTS, ClientSingle, Single, start
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
 pytestmark = in_virtual_time
@@ -137,3 +148,63 @@ async def test_session_opened_after_a_snapshot_does_not_count_as_evicted() -> No
         cluster.network.add(delay(HEARTBEAT), receiver=name, kinds=[MessageKind.INSTALL_SNAPSHOT])
         assert isinstance(await call.future, int)
         assert cluster.ledgers[name].restored
+
+
+@pytest.mark.parametrize('kind', CLIENTS)
+async def test_only_the_client_whose_session_was_evicted_is_rejected(
+    kind: type[ClientSingle], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both commands have the same number. The node must not move either to its own session."""
+    set_limits(monkeypatch, session_limit=1)
+    async with NodeCluster('a') as cluster:
+        evicted, other = kind(cluster['a']), kind(cluster['a'])
+        for client in evicted, other:
+            await client.execute('add', 'first')
+        error, result = await asyncio.gather(
+            evicted.execute('add', 'x'), other.execute('add', 'y'), return_exceptions=True
+        )
+        assert (type(error), result) == (SessionLost, 3)
+        assert await cluster['a'].query('entries') == ['first', 'first', 'y']
+
+
+@needs_virtual_time
+async def test_unsent_command_of_a_client_is_sent_although_its_node_changes_sessions(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It waits behind the proposal whose rejection shows that the node's session was evicted."""
+    set_limits(monkeypatch, session_limit=2)
+    async with NodeCluster('ab') as cluster:
+        node = cluster['b']
+        client = ClientSingle(node)
+        for caller in Single(node), ClientSingle(node), client:
+            await caller.execute('add', 'first')
+        cluster.network.add(delay_reply(HEARTBEAT), kinds=[MessageKind.PROPOSE])
+        cluster.network.add(delay(2 * HEARTBEAT), kinds=[MessageKind.PROPOSE])
+        calls = await start(node.execute('add', 'x')), client.execute('add', 'y')
+        assert sorted(await asyncio.gather(*calls)) == [4, 5]
+
+
+@needs_virtual_time
+async def test_proposal_may_fail_while_its_command_waits_for_a_new_session(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    errors = []
+
+    async def record_errors(deliver: Deliver) -> object:
+        try:
+            return await delay(4 * HEARTBEAT)(deliver)
+        except Exception as error:
+            errors.append(error)
+            raise
+
+    async def fail_late(deliver: Deliver) -> None:
+        cluster.network.heal()
+        cluster.network.add(record_errors, kinds=[MessageKind.PROPOSE])
+        await lose_reply(lambda: delay_reply(HEARTBEAT)(deliver))
+
+    set_limits(monkeypatch, session_limit=1)
+    async with NodeCluster('ab') as cluster:
+        for name in 'ba':
+            await cluster[name].execute('add')
+        cluster.network.add(fail_late, kinds=[MessageKind.PROPOSE])
+        assert (await cluster['b'].execute('add'), errors) == (3, [])

@@ -8,11 +8,11 @@ from consensual.raft import MessageKind
 from consensual.raft.errors import OutcomeUnknown, SessionLost
 from tests.support.cluster import ELECTION_TIMEOUT, cut, delay, url_of
 from tests.support.limits import set_limits
-from tests.support.marks import in_virtual_time
+from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.unit.raft.node.callers import CALLERS, CLIENTS, LOCAL, ClientSingle, start
 from tests.unit.raft.node.snapshotting_cluster import SnapshottingCluster
 
-pytestmark = in_virtual_time
+pytestmark = [*in_virtual_time, needs_virtual_time]
 
 SESSION_LIMIT, RESULT_LIMIT = 4, 5000
 PROPOSE = [MessageKind.PROPOSE]
@@ -62,12 +62,12 @@ async def test_result_is_taken_from_the_snapshot(kind):
         caller = kind(cluster['c'])
         await caller.execute('add', 'first')
         cluster.fall_behind()
-        call = await start(caller.execute('add', 'x'))
+        calls = [await start(caller.execute('add', value)) for value in 'xy']
         await cluster.send_snapshot()
         cluster.network.add(cut, kinds=PROPOSE)
         cluster.executor.resume()
-        assert await call == 2
-        assert await cluster.final_entries() == ['first', 'x']
+        assert await asyncio.gather(*calls) == [2, 3]
+        assert await cluster.final_entries() == ['first', 'x', 'y']
 
 
 @pytest.mark.parametrize('loss', ['session', 'result'])
@@ -151,3 +151,15 @@ async def test_unsent_command_of_an_evicted_session_has_a_known_outcome(kind):
         else:
             with pytest.raises(SessionLost):
                 await unsent
+
+
+async def test_snapshot_alone_completes_a_read_and_a_membership_change():
+    async with Lagging() as cluster:
+        await cluster['a'].operations.attach_nodes([cluster.make('d').url])
+        cluster.fall_behind()
+        change = await start(cluster['c'].operations.detach_nodes([url_of('d')]))
+        read = await start(cluster['c'].ensure_linearizable())
+        await cluster.send_snapshot()
+        cluster.fall_behind()
+        cluster.executor.resume()
+        await asyncio.gather(read, change)

@@ -6,7 +6,7 @@ from typing import Any, Self, cast
 import pytest
 
 from consensual.raft import Node
-from consensual.raft.errors import NoLeader, OutcomeUnknown
+from consensual.raft.errors import NoLeader, OutcomeUnknown, SnapshotFailed
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.cluster import NodeCluster, join
 from tests.support.limits import set_limits
@@ -22,8 +22,8 @@ LINES, PAUSE = 500, 10.0
 class SlowCaptures(NodeCluster):
     """Three nodes, of which `a` leads. A capture takes `PAUSE` seconds."""
 
-    def __init__(self) -> None:
-        super().__init__('', idle='abc', heartbeat=0.2)
+    def __init__(self, **options: Any) -> None:
+        super().__init__('', idle='abc', heartbeat=0.2, **options)
         PausableExecutor()
         self.loop = cast(BlockableLoop, asyncio.get_running_loop())
         self.machines: dict[str, Words] = {}
@@ -154,3 +154,30 @@ async def test_capturing_leader_stays_although_its_log_fills(monkeypatch) -> Non
             await cluster['c'].enqueue('say', 'x' * 4000, timeout=0.5)
             kinds |= {problem.kind for problem in cluster['a'].problems()}
         assert (kinds, cluster['a'].term) == ({'log'}, term)
+
+
+@pytest.mark.parametrize('event', ['stop', 'reset', 'restore'])
+@on_blockable_loop
+async def test_backup_fails_if_the_state_may_change_while_it_is_read(event: str) -> None:
+    """It could otherwise consist of parts of two states."""
+    async with SlowCaptures(snapshot_every=20) as cluster:
+        node = cluster['c']
+        for name in 'ab':
+            cluster.machines[name].on_line = lambda: None
+            cluster.machines[name].words.clear()
+        backup = asyncio.create_task(node.operations.back_up())
+        await cluster.machines['c'].is_being_read.wait()
+        if event == 'stop':
+            await node.stop()
+        elif event == 'reset':
+            await cluster['a'].operations.detach_nodes([node.url])
+            await node.operations.reset()
+        else:
+            cluster.network.cut_off('c')
+            await asyncio.sleep(2)  # until the leader keeps no entries for c
+            for _ in range(4):
+                await asyncio.gather(*(cluster['a'].execute('say', 'x') for _ in range(10)))
+            await cluster['a'].take_snapshot()
+            cluster.network.heal()
+        with pytest.raises(SnapshotFailed):
+            await backup
