@@ -1,13 +1,18 @@
 """The commands of workers: late and repeated ones, and the isolation of suspected poison jobs."""
 
-from contextlib import asynccontextmanager
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
 
 import pytest
 
+from consensual import Lease, command, context, direct
 from consensual.collections import Queue, Retry
-from consensual.collections.queue.jobs import DONE, RETURNED
+from consensual.collections.queue.jobs import DONE, RETURNED, Outcome
 from consensual.collections.queue.steps import deliveries
+from consensual.raft.schedule import state as schedule
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import use_protocol
 from tests.support.objects.workers import Audited, one_node
 
 pytestmark = in_virtual_time
@@ -38,10 +43,11 @@ async def state_of(queue, job):
     return (await queue.status(job)).state
 
 
-async def crash_two_workers(cluster, times):
+async def crash_workers(cluster, times, workers=2):
     for _ in range(times):
-        async with cluster.lease() as first, cluster.lease() as second:
-            for lease in first, second:
+        async with AsyncExitStack() as stack:
+            for _ in range(workers):
+                lease = await stack.enter_async_context(cluster.lease())
                 assert await cluster.state.consensual_claim(lease, lease, AT_ONCE)
 
 
@@ -100,7 +106,7 @@ async def test_exchange_hands_out_no_further_job_once_its_result_is_full(monkeyp
 )
 async def test_worker_runs_only_one_suspect_at_a_time(losses, acquittals, attempts, state):
     async with serving(1, 2) as (cluster, queue, *leases):
-        await crash_two_workers(cluster, losses)
+        await crash_workers(cluster, losses)
         for _ in range(acquittals):
             await queue.consensual_acquit(2)
         for lease in leases:
@@ -110,10 +116,10 @@ async def test_worker_runs_only_one_suspect_at_a_time(losses, acquittals, attemp
 
 async def test_repeated_acquittal_is_no_credit_for_later_losses():
     async with serving(1, 2) as (cluster, queue, first, second):
-        await crash_two_workers(cluster, 1)
+        await crash_workers(cluster, 1)
         for _ in range(2):
             await queue.consensual_acquit(2)
-        await crash_two_workers(cluster, 2)
+        await crash_workers(cluster, 2)
         await claim(queue, first)
         assert await claim(queue, second) is None
 
@@ -121,7 +127,7 @@ async def test_repeated_acquittal_is_no_credit_for_later_losses():
 @pytest.mark.parametrize('event', ['report', 'loss', 'acquittal'])
 async def test_deferred_suspect_runs_as_soon_as_the_reason_is_gone(event):
     async with serving(1, 2) as (cluster, queue, lease, _):
-        await crash_two_workers(cluster, 2)
+        await crash_workers(cluster, 2)
         async with cluster.lease() as running:
             await claim(queue, running, Retry())
             assert await claim(queue, lease) is None
@@ -138,9 +144,116 @@ async def test_deferred_suspect_runs_as_soon_as_the_reason_is_gone(event):
 @pytest.mark.parametrize('take', [claim, lambda queue, lease: queue.claim(lease)])
 async def test_end_of_a_healthy_job_does_not_admit_a_second_suspect(take):
     async with serving(1, 2, 3) as (cluster, queue, *leases), cluster.lease() as healthy:
-        await crash_two_workers(cluster, 2)
+        await crash_workers(cluster, 2)
         for lease in leases:
             await claim(queue, lease)
         await take(queue, healthy)
         await queue.consensual_release(healthy, RETURNED)
         assert [await state_of(queue, job) for job in (2, 3)] == ['delayed', 'ready']
+        assert (await queue.sizes()).ready == 1
+
+
+async def test_oldest_deferred_suspect_runs_first():
+    async with serving(1, 2, 3) as (cluster, queue, running, other):
+        await crash_workers(cluster, 2, workers=3)
+        for lease in running, other, other:
+            await claim(queue, lease)
+        await queue.consensual_release(running, DONE)
+        assert [await state_of(queue, job) for job in (2, 3)] == ['ready', 'delayed']
+
+
+async def test_suspect_that_gets_no_timer_stays_ready_in_protocol_7(monkeypatch):
+    use_protocol(monkeypatch, 7)
+    monkeypatch.setattr(schedule, 'MAX_TIMERS', 0)
+    async with serving(1, 2) as (cluster, queue, *leases):
+        await crash_workers(cluster, 2)
+        for lease in leases:
+            await claim(queue, lease)
+        assert (await state_of(queue, 2), queue.consensual_ledger.next_suspects) == ('ready', {})
+
+
+async def test_fencing_tokens_grow_after_one_command_has_delivered_several_jobs():
+    async with serving(*range(5)) as (_, queue, *leases):
+        reports = [(lease, await claim(queue, lease)) for lease in leases]
+        first, second = await queue.consensual_exchange(reports, None, goes_on=True)
+        assert first[3] < second[3] < (await queue.claim(leases[0])).token
+
+
+# Nodes of all releases must store the same, so a change below needs a new protocol version.
+
+
+@dataclass
+class Edited(Queue[int]):
+    @command
+    def drop(self, lease: Lease) -> None:
+        for number in self.taken.pop(lease):
+            del self.jobs[number]
+
+    @command
+    def requeue(self, lease: Lease) -> None:
+        self.ready += [(0, number) for number in self.taken.pop(lease)]
+
+    @command
+    def claim_after_upgrade(self, lease: Lease) -> float:
+        self.consensual_ledger.began_at = 0
+        direct(self.consensual_claim)(lease, WORKER, AT_ONCE)
+        return context().time
+
+
+@pytest.mark.parametrize(('protocol', 'postponed', 'starts'), [(6, 0, []), (7, 1, []), (8, 1, [1])])
+async def test_active_protocol_decides_what_is_recorded(protocol, postponed, starts, monkeypatch):
+    use_protocol(monkeypatch, protocol)
+    async with serving(1, 2) as (_, queue, *leases):
+        for lease in leases:
+            await claim(queue, lease)
+        await queue.consensual_release(lease, Outcome('unreadable', delay=60))
+        assert queue.consensual_postponed == postponed
+        assert [*queue.consensual_tallies.starts] == starts
+
+
+async def test_ended_deliveries_leave_only_their_count_behind():
+    async with serving(1, 2, 3) as (cluster, queue, _, _):
+        async with cluster.lease() as first, cluster.lease() as second:
+            await queue.finish(first, (await queue.claim(first)).id)
+            for lease in first, second:
+                await claim(queue, lease)
+            await queue.consensual_release(first, DONE)
+            await queue.consensual_postpone(second, 'the quota is full', None)
+            assert not any(queue.taken.values())
+        ledger = queue.consensual_ledger
+        assert (ledger.finished, ledger.released, ledger.holders) == (2, {}, {})
+
+
+async def test_worker_is_not_asked_for_a_result_that_nobody_keeps():
+    async with serving() as (_, queue, lease, _):
+        await queue.put(1, key='only a key')
+        *_, keeps_result = await queue.consensual_claim(lease, WORKER, AT_ONCE)
+        assert not keeps_result
+
+
+async def test_stale_starts_are_removed_once_they_are_the_majority():
+    starts = []
+    async with serving(1, 2, 3, 4, queue=Edited()) as (_, queue, first, second):
+        await claim(queue, first)
+        for _ in range(3):
+            await claim(queue, second)
+            starts.append([*queue.consensual_tallies.starts])
+            await queue.drop(second)
+    assert starts == [[1, 2], [1, 2, 3], [1, 4]]
+
+
+async def test_job_that_the_application_has_requeued_starts_anew():
+    async with serving(1, 2, queue=Edited()) as (_, queue, first, second):
+        for lease in first, second:
+            await queue.claim(lease)
+        await queue.requeue(first)
+        await queue.claim(first)
+        assert [*queue.consensual_tallies.starts] == [2, 1]
+
+
+async def test_jobs_of_an_earlier_release_age_from_the_first_claim():
+    async with serving(1, 2, queue=Edited()) as (_, queue, first, second):
+        time = await queue.claim_after_upgrade(first)
+        await asyncio.sleep(5)
+        await claim(queue, second)
+        assert queue.consensual_ledger.began_at == int(time) + 1

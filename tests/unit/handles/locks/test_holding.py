@@ -136,3 +136,15 @@ async def test_forked_child_with_a_lock_of_its_own_ignores_that_of_its_parent():
         assert find_noticed_loss() is None
         with hold():
             check_held()
+
+
+async def test_callback_of_another_event_loop_may_wait():
+    async def check_in_callback():
+        checks = []
+        asyncio.get_running_loop().call_soon(lambda: checks.append(check_held(0.001)))
+        await asyncio.sleep(0)
+        return checks
+
+    with hold():
+        thread = start_thread(partial(copy_context().run, asyncio.run, check_in_callback()))
+        assert thread.result(LIMIT) == [None]

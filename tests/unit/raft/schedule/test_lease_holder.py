@@ -12,7 +12,9 @@ from consensual import LeaseLost, NodeStopped, NoLeader, NotInUse, OutcomeUnknow
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.calls.lease_holder import LeaseHolder
 from consensual.raft.schedule import state
+from consensual.testing import Process, VirtualClock
 from tests.support.marks import in_virtual_time, needs_virtual_time
+from tests.support.objects.clusters import LIMIT, start_thread
 
 pytestmark = [*in_virtual_time, needs_virtual_time]
 
@@ -173,6 +175,18 @@ async def test_lease_that_ends_during_a_renewal_does_not_harm_the_others(cluster
     await asyncio.gather(hold_after_expiry(), after(0.1, cluster.hold(TTL + 2, TTL + 1)))
 
 
+async def test_lease_that_is_lost_during_a_renewal_does_not_harm_the_others(cluster):
+    async def lose():
+        with pytest.raises(LeaseLost):  # noqa: PT012
+            async with cluster.holder.hold(TTL) as lease:
+                cluster.schedule.end_lease(lease, is_expired=True)
+                await asyncio.sleep(NEVER)
+
+    cluster.fates[RENEW_LEASES] += [LOST, Fate(3.2), LOST, LOST]
+    cluster.fates[END_LEASE].append(Fate(2))
+    await asyncio.gather(lose(), after(0.1, cluster.hold(TTL + 2, TTL + 1)))
+
+
 async def test_body_that_was_cancelled_from_outside_too_stays_cancelled(cluster):
     holding = asyncio.create_task(cluster.hold(NEVER))
     await asyncio.sleep(1)
@@ -242,7 +256,16 @@ async def test_lease_that_was_opened_before_a_move_is_not_used_after_it(cluster)
     await holding
 
 
-async def test_fork_does_not_renew_the_leases_of_its_parent(cluster, monkeypatch):
+async def test_body_does_not_run_if_even_the_last_slow_attempt_is_lost(cluster):
+    cluster.fates[OPEN_LEASE] += [Fate(2.2)] * 100
+    for second in range(60):
+        asyncio.get_running_loop().call_later(second, cluster.holder.handle_move, 'old', 'new')
+    with pytest.raises(LeaseLost):
+        async with cluster.holder.hold(3):
+            pytest.fail('the body ran')
+
+
+async def test_fork_does_not_join_the_group_of_its_parent(cluster, monkeypatch):
     async with cluster.holder.hold(TTL) as parents:
         monkeypatch.setattr('consensual.raft.calls.lease_holder.getpid', lambda: os.getpid() + 1)
         async with cluster.holder.hold(TTL) as childs:
@@ -260,11 +283,12 @@ async def test_lease_that_was_opened_unknowingly_is_not_kept_alive_by_others(clu
 
 
 @pytest.mark.parametrize('error', [NodeStopped, asyncio.CancelledError])
-async def test_unreleased_lease_is_not_kept_alive_by_later_ones(cluster, error):
+@pytest.mark.parametrize('ttl', [TTL, 2 * TTL])
+async def test_unreleased_lease_is_not_kept_alive_by_later_ones(cluster, error, ttl):
     async with cluster.holder.hold(10 * TTL) as unrelated:
         cluster.fates[END_LEASE].append(Fate(error=error, is_applied=False))
         await cluster.hold()
-        await cluster.hold(2 * TTL)
+        await cluster.hold(TTL + 1, ttl)
         assert cluster.leases == {unrelated}
 
 
@@ -344,3 +368,37 @@ async def test_series_of_blocks_leaves_no_lease_behind(cluster):
         await cluster.hold()
     await asyncio.sleep(TTL / 2)
     assert not cluster.leases
+
+
+# A new event loop.
+
+
+@pytest.mark.parametrize('ttl', [TTL, TTL / 2])
+@pytest.mark.parametrize('stops_first', [False, True])
+async def test_new_event_loop_renews_only_its_own_leases(cluster, ttl, stops_first):
+    async def leave_behind():
+        await abandoned.__aenter__()
+        cluster.fates[END_LEASE] += [REFUSED] * 2
+        await cluster.hold(ttl=TTL + 1)
+        await cluster.leave_spare()
+
+    async def go_on():
+        if stops_first:
+            await cluster.holder.prepare_to_stop()
+        await cluster.hold(2 * TTL, ttl)
+        await asyncio.sleep(TTL / 2)  # until its own spare lease has ended
+        return cluster.leases
+
+    def run_both_loops():
+        clock = VirtualClock()
+        first, second = Process(clock), Process(clock)
+        leaving = first.create_task(leave_behind())
+        clock.run(0.1)
+        first.pause()
+        going_on = second.create_task(go_on())
+        clock.run(3 * TTL)
+        first.kill()
+        return leaving.result(), going_on.result()
+
+    abandoned = cluster.holder.hold(TTL)
+    assert start_thread(run_both_loops).result(LIMIT) == (None, set())

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from consensual.raft import CommandHandler, Context
-from consensual.raft.built_in import END_LEASE, RUN_DUE
+from consensual.raft.built_in import END_LEASE, MAX_SECONDS, RUN_DUE
 from consensual.raft.core.versions import RELEASE, Program
 from consensual.raft.errors import (
     InvalidParameters,
@@ -18,10 +18,10 @@ from consensual.raft.errors import (
 )
 from consensual.raft.schedule import state
 from consensual.raft.schedule.manual import ManualScheduler
-from consensual.raft.schedule.scheduler import CLEANUP_KEY, Scheduler
+from consensual.raft.schedule.scheduler import CLEANUP_KEY, MAX_KEY_SIZE, Scheduler
 from consensual.raft.schema.compatibility import describe_names
 
-SCHEMA = describe_names(['own'])
+SCHEMA = describe_names(['own', 'of the other nodes'])
 LARGE = 'x' * (1 << 20)
 METHOD = object()
 """Stands for the method whose command is 'own'."""
@@ -99,9 +99,10 @@ def test_active_protocol_decides_how_parameters_are_stored(action, protocol, has
         (METHOD, {'downgrade': raising(ValueError)}, InvalidParameters),
         ('built in', {'protocol': 8, 'release': 9}, UnknownAction),
         ('own', {'protocol': None}, NotInUse),
+        ('of the other nodes', {}, InvariantViolated),
     ],
 )
-def test_timer_that_other_nodes_refuse_is_refused(action, options, error):
+def test_timer_that_cannot_be_the_same_on_all_nodes_is_not_set(action, options, error):
     with pytest.raises(error):
         run_timer(action, **options)
 
@@ -112,10 +113,25 @@ def test_timer_that_other_nodes_refuse_is_refused(action, options, error):
         (METHOD, {'protocol': 9, 'validate': raising(ValueError)}),
         (METHOD, {'decode': int, 'downgrade': lambda *_: '"not decodable"'}),
         ('built in', {'protocol': 3, 'release': 3}),
+        ('own', {'key': 'k' * MAX_KEY_SIZE}),
     ],
 )
 def test_timer_that_other_nodes_accept_is_accepted(action, options):
     assert run_timer(action, 1, **options) == 1
+
+
+@pytest.mark.parametrize(('seconds', 'delay'), [(-5, 0), (MAX_SECONDS, MAX_SECONDS)])
+def test_timer_is_neither_set_in_the_past_nor_run_early(seconds, delay):
+    scheduler, outcomes = scheduler_of()
+    scheduler.call_later(20, seconds, 'own', [], {}, None)
+    apply(scheduler, RUN_DUE)
+    assert (scheduler.schedule.next_time, outcomes) == (20 + delay, [])
+
+
+def test_cancelling_with_an_invalid_key_is_refused():
+    scheduler, _ = scheduler_of()
+    with pytest.raises(InvalidParameters):
+        scheduler.cancel(1)
 
 
 def test_cleanup_is_exempt_from_the_limit_on_timers_from_protocol_5(monkeypatch):
