@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -76,6 +76,20 @@ async def test_further_address_has_only_the_api_of_etcd() -> None:
         (member,) = (await by_grpc(further, 'cluster/member/list'))['members']
         assert member['clientURLs'] == [f'http://{further.authority}']
     assert (await by_grpc(further, 'kv/put', {'key': A}))[0] == 'UNAVAILABLE'
+
+
+@pytest.mark.parametrize('fails', [False, True])
+async def test_second_further_address_does_not_change_what_the_others_serve(fails: bool) -> None:
+    url, first = free_url(), free_url()
+    second = url if fails else free_url()
+    async with receiving(url) as receiver, ClientSession() as session:
+        await receiver.listen_for_etcd('127.0.0.1', first.port)
+        with pytest.raises(OSError) if fails else nullcontext():  # noqa: PT011
+            await receiver.listen_for_etcd('127.0.0.1', second.port)
+        for base in first, second, url:
+            for path in 'raft', 'status':
+                async with session.get(base / path) as response:
+                    assert (response.status == 404) == (base != url)
 
 
 async def test_mutual_tls_holds_for_grpc_and_browsers_stay_with_http_1(tmp_path: Path) -> None:
