@@ -92,6 +92,17 @@ async def test_second_further_address_does_not_change_what_the_others_serve(fail
                     assert (response.status == 404) == (base != url)
 
 
+@pytest.mark.parametrize('options', [{}, {'client_token': 'perch'}, {'insecure': True}])
+async def test_unprotected_further_address_on_the_network_causes_a_warning(
+    options: dict[str, Any], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with receiving(free_url(), **options) as receiver:
+        await receiver.listen_for_etcd('127.0.0.1', free_url().port)
+        monkeypatch.setattr('consensual.http.receiver.is_loopback', lambda _: False)
+        await receiver.listen_for_etcd('127.0.0.1', free_url().port)
+    assert caplog.text.count('insecure=True') == (not options)
+
+
 async def test_mutual_tls_holds_for_grpc_and_browsers_stay_with_http_1(tmp_path: Path) -> None:
     tls, authority, pem = issue(tmp_path)
     url = free_url().with_scheme('https')
