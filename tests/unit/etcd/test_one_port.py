@@ -211,3 +211,13 @@ async def test_stop_closes_connections_of_every_kind() -> None:
     for reader, writer in silent, http_2:
         await until_closed(reader)
         writer.close()
+
+
+async def test_further_address_accepts_the_hosts_of_asyncio_and_reports_its_real_port() -> None:
+    url = free_url()
+    async with receiving(url) as receiver, ClientSession() as session:
+        await receiver.listen_for_etcd(b'127.0.0.1', 0)
+        with pytest.raises(OSError):  # noqa: PT011
+            await receiver.listen_for_etcd('127.0.0.1', url.port)
+        async with session.get(url.with_port(receiver.etcd.grpc_port) / 'status') as response:
+            assert response.status == 404

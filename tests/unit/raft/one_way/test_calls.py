@@ -291,3 +291,21 @@ async def test_transport_that_has_never_received_a_packet_warns_once(is_deaf, ca
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(a.call(B, hang=True), 40)
     assert caplog.text.count('not received any packet') == is_deaf
+
+
+async def test_transport_starts_again_after_a_shutdown_has_cancelled_its_stop():
+    class Slow(Wire):
+        async def close(self):
+            await asyncio.sleep(1)
+
+    async with Network() as network:
+        a = await network.add(A, Slow)
+        earlier = asyncio.all_tasks()
+        stopping = asyncio.create_task(a.stop())
+        await asyncio.sleep(0.5)
+        tasks = {stopping, *(asyncio.all_tasks() - earlier)}
+        for task in tasks:  # as `asyncio.run` does at its end
+            task.cancel()
+        await asyncio.wait(tasks)
+        await a.start()
+        assert await a.call(A, run=2) == {'run': 2}
