@@ -6,10 +6,10 @@ import pytest
 
 from consensual.raft import CommandHandler, MessageKind
 from consensual.raft.errors import InvalidParameters, OutcomeUnknown, Overloaded
-from tests.support.cluster import HEARTBEAT, NodeCluster, cut
+from tests.support.cluster import HEARTBEAT, NodeCluster, cut, delay
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time, needs_virtual_time
-from tests.unit.raft.node.callers import CALLERS, LOCAL, start
+from tests.unit.raft.node.callers import CALLERS, LOCAL, ClientSingle, start
 
 pytestmark = [*in_virtual_time, needs_virtual_time]
 
@@ -43,6 +43,21 @@ async def test_internal_entry_of_a_cancelled_verification_is_forgotten():
         call.cancel()
         cluster.network.heal()
         await check_still_serves(cluster['b'])
+
+
+async def test_client_command_that_waited_for_the_startup_does_not_return_later():
+    async def delay_once(deliver):
+        cluster.network.heal()
+        return await delay(4 * HEARTBEAT)(deliver)
+
+    async with NodeCluster('ab') as cluster:
+        client = ClientSingle(cluster['a'])
+        await client.execute('add')
+        cluster.network.add(delay_once, kinds=PROPOSE)
+        client.node = cluster.recover('b', changes=['new'])
+        await client.node.start()
+        await client.execute('add')
+        await check_still_serves(client.node)
 
 
 async def test_command_whose_conversion_has_failed_is_forgotten():

@@ -11,7 +11,14 @@ from tests.support.cluster import cut, delay, hang, url_of, urls_of
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.support.waiting import until
-from tests.unit.raft.node.callers import CALLERS, CLIENTS, ClientSingle, keep_a_learner, start
+from tests.unit.raft.node.callers import (
+    CALLERS,
+    CLIENTS,
+    LOCAL,
+    ClientSingle,
+    keep_a_learner,
+    start,
+)
 from tests.unit.raft.node.diverging import Counters, restart_after_a_wrong_state
 
 pytestmark = [*in_virtual_time, needs_virtual_time]
@@ -153,7 +160,8 @@ async def test_round_whose_rest_is_rejected_does_not_report_its_held_start_as_un
 
 
 @pytest.mark.more
-async def test_result_from_a_state_that_a_dropped_learner_has_erased_is_never_returned():
+@pytest.mark.parametrize('kind', LOCAL)
+async def test_result_from_a_state_that_a_dropped_learner_has_erased_is_never_returned(kind):
     """Node d returns without its data, and finds in the log that it had diverged."""
     async with Counters(heartbeat=1) as cluster:
         await suspect(cluster)
@@ -161,7 +169,7 @@ async def test_result_from_a_state_that_a_dropped_learner_has_erased_is_never_re
         node = cluster.make('d', peers=urls_of('abcd'))
         cluster.counters['d'].bias = 100
         keep_a_learner(cluster, 'd')
-        call = await start(node.execute('count', timeout=200))
+        call = await start(kind(node).execute('count', timeout=200))
         await cluster.until(lambda: cluster.counters['d'].value == 2)
         cluster.network.add(cut, receiver='d')
         await until(lambda: node.status.last_index == 0, 150, pause=1)

@@ -183,7 +183,7 @@ async def test_command_with_less_time_than_an_earlier_one_has_waited_is_refused(
     async with Workshops('ab', heartbeat=2) as cluster:
         await cluster['b'].execute('add')
         if delayed == 'commit':
-            cluster.network.add(delay(8), sender='b')
+            cluster.network.add(delay(8), sender='a')
         earlier = cluster['a' if delayed == 'handler' else 'b'].execute('work', 8, timeout=30)
         waiting = asyncio.create_task(earlier)
         await asyncio.sleep(5)

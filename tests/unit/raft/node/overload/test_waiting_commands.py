@@ -142,3 +142,14 @@ async def test_follower_sends_a_burst_in_limited_parts_and_in_order(
         cluster.network.heal()
         assert await burst == [*range(2, 22)]
         assert cluster.network.sent['b', 'a', MessageKind.PROPOSE] >= 4
+
+
+async def test_defaults_count_towards_the_size_of_a_proposal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise it could be too large for the transport."""
+    set_limits(monkeypatch, proposal_limit=400)
+    handler = CommandHandler(len, complete=lambda _: f'"{"x" * 500}"')
+    async with NodeCluster('ab', processors={'measure': handler}) as cluster:
+        await asyncio.gather(*(cluster['b'].execute('measure', '') for _ in range(5)))
+        assert cluster.network.sent['b', 'a', MessageKind.PROPOSE] >= 5

@@ -137,6 +137,7 @@ async def test_reset_drops_the_backlog_and_erases_the_state_once(awaited):
     capture = applier.call_between_commands(machine.snapshot, is_capture=True)
     applier.reset(is_requested=True)
     assert capture.done() or awaited
+    assert applier.checksums.is_empty
     commit(applier, [open_session(), say_command(0, 'new'), ACTIVATION])
     machine.processor_result.set_result(None)
     await settle()
@@ -174,16 +175,27 @@ async def test_snapshot_replaces_the_backlog_and_an_unfinished_restore(turns):
     assert (machine.words, applier.applied_index) == (['new', 'next'], 21)
 
 
-def test_keyboard_interrupt_in_a_restore_reaches_the_program(loop):
+@pytest.mark.parametrize('place', ['restore', 'async handler'])
+def test_keyboard_interrupt_reaches_the_program(loop, place):
     def interrupt(_):
         raise KeyboardInterrupt
 
-    async def restore():
-        machine, applier = await begin([])
-        machine.restore_in_steps = interrupt
-        applier.restore(snapshot_of(5))
+    async def interrupt_later(_):
+        await asyncio.sleep(0.5)
+        interrupt(None)
 
-    loop.run_until_complete(restore())
+    async def prepare():
+        machine = SlowWords()
+        machine.restore_in_steps = interrupt
+        machine.processors['say'] = interrupt_later
+        applier = make_applier(machine)
+        if place == 'restore':
+            loop.call_later(0.5, applier.restore, snapshot_of(5))
+        else:
+            commit(applier, LOG)
+
+    loop.set_exception_handler(lambda *_: None)  # nothing awaits the interrupted task
+    loop.run_until_complete(prepare())
     loop.call_later(1, loop.stop)
     with pytest.raises(KeyboardInterrupt):
         loop.run_forever()
@@ -215,3 +227,21 @@ async def test_applier_that_is_abandoned_in_a_migration_cannot_start_again():
         applier.start(asyncio.get_running_loop())
     machine.processor_result.set_result(None)
     await settle()
+
+
+@on_blockable_loop
+async def test_task_that_ends_as_it_is_created_does_not_stop_the_applier(monkeypatch):
+    """An eager task factory does that if the awaited work never suspends."""
+
+    def run_eagerly(coroutine):
+        with pytest.raises(StopIteration):
+            coroutine.send(None)
+        return machine.processor_result
+
+    machine, applier = await begin([open_session()])
+    machine.processor_result.set_result(None)
+    monkeypatch.setattr(asyncio.get_running_loop(), 'create_task', run_eagerly)
+    commit(applier, [ACTIVATION], 2)
+    commit(applier, COMMANDS, 3)
+    await settle()
+    assert machine.words == WORDS

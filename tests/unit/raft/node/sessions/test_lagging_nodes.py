@@ -70,7 +70,7 @@ async def test_result_is_taken_from_the_snapshot(kind):
         assert await cluster.final_entries() == ['first', 'x', 'y']
 
 
-@pytest.mark.parametrize('loss', ['session', 'result'])
+@pytest.mark.parametrize('loss', ['session', pytest.param('result', marks=pytest.mark.more)])
 @pytest.mark.parametrize('kind', CALLERS)
 async def test_command_that_the_snapshot_may_contain_is_not_sent_with_a_new_number(kind, loss):
     async with Lagging() as cluster:
