@@ -71,6 +71,7 @@ def small_session_table(monkeypatch):
     set_limits(monkeypatch, session_limit=6)
 
 
+@pytest.mark.more
 async def test_held_commands_are_not_repeated_after_an_eviction_and_a_new_leader():
     async with Counters(heartbeat=1) as cluster:
         node = await suspect(cluster)

@@ -349,6 +349,7 @@ async def test_change_that_gives_up_waiting_is_not_sent_once_more():
 
 
 @pytest.mark.parametrize('operation', ['detach_nodes', 'demote', 'upgrade'])
+@pytest.mark.more
 async def test_change_may_be_cancelled_in_the_turn_in_which_it_is_applied(operation):
     processors = {'cancel': lambda _: gate.is_set() and call.cancel()}
     async with NodeCluster('ab', processors=processors) as cluster:

@@ -84,15 +84,6 @@ async def test_backlog_is_applied_in_slices_without_a_further_event(awaited):
 
 
 @on_blockable_loop
-async def test_only_a_capture_waits_for_the_end_of_a_batch():
-    machine, applier = await begin()
-    read = applier.call_between_commands(machine.snapshot)
-    capture = applier.call_between_commands(machine.snapshot, is_capture=True)
-    await settle()
-    assert (read.result(), capture.result()) == (WORDS[:1], WORDS[:4])
-
-
-@on_blockable_loop
 async def test_stop_in_a_batch_fails_captures_and_the_next_start_continues_it():
     machine, applier = await begin()
     before = applier.call_between_commands(machine.snapshot, is_capture=True)

@@ -89,6 +89,7 @@ async def test_command_that_the_snapshot_may_contain_is_not_sent_with_a_new_numb
 
 
 @pytest.mark.parametrize('kind', CALLERS)
+@pytest.mark.more
 async def test_command_that_follows_the_snapshot_keeps_its_number(kind):
     async with Lagging() as cluster:
         caller = kind(cluster['c'])
@@ -113,6 +114,7 @@ async def test_session_is_requested_again_if_the_snapshot_hides_its_opening(kind
 
 
 @pytest.mark.parametrize('kind', CLIENTS)
+@pytest.mark.more
 async def test_session_that_is_newer_than_the_snapshot_outlives_that_of_the_node(kind):
     async with Lagging() as cluster:
         await cluster['c'].execute('read', 0)
@@ -131,6 +133,7 @@ async def test_session_that_is_newer_than_the_snapshot_outlives_that_of_the_node
 
 
 @pytest.mark.parametrize('kind', CALLERS)
+@pytest.mark.more
 async def test_unsent_command_of_an_evicted_session_has_a_known_outcome(kind):
     """It waits behind a slow proposal while the snapshot is restored."""
     async with Lagging() as cluster:
