@@ -52,7 +52,7 @@ ACCESS = (
     ),
     Mutant(
         'proof_is_accepted_again',
-        Edit(HANDSHAKE, '        self._used[nonce] = now', '        pass'),
+        Edit(HANDSHAKE, '        self._used[nonce] = _creation_time(nonce)', '        pass'),
         'a recorded handshake cannot be used again',
         0,
         killed_by=(HANDSHAKE_TESTS, 'test_recorded_handshake_cannot_be_replayed'),

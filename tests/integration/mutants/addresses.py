@@ -129,9 +129,7 @@ STARTED = (
     ),
     Mutant(
         'check_of_files_is_urgent',
-        Edit(
-            BOOTSTRAP, 'state.is_attached or _may_be_checking_files(state):', 'state.is_attached:'
-        ),
+        Edit(BOOTSTRAP, ' or _may_be_checking_files(state):', ':'),
         'a healthy start blames no peer',
         0,
         killed_by=(

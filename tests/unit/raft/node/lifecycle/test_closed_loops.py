@@ -6,12 +6,14 @@ command, the state may be half changed.
 
 import asyncio
 import gc
+from contextlib import suppress
+from contextvars import copy_context
 from typing import Any
 
 import pytest
 
 from consensual.raft import Node
-from consensual.raft.errors import InvariantViolated
+from consensual.raft.errors import InvariantViolated, LeaseLost
 from consensual.storage import MemoryStorage
 from tests.support.blockable_loop import BlockableLoop
 from tests.support.blockable_loop import loop as loop  # noqa: PLC0414 - a fixture
@@ -93,6 +95,33 @@ def test_node_cannot_restart_if_its_loop_was_closed_within_a_processor(
     second_loop.run_until_complete(restart())
     assert not call.done()
     assert applied == []
+
+
+def test_lease_is_renewed_although_a_closed_loop_has_left_another_behind(
+    loop: BlockableLoop, second_loop: BlockableLoop
+) -> None:
+    """Otherwise the lease would expire while its block was still running."""
+    processors = {'check': lambda lease, *, context: context.check_lease(lease)}
+    node = NodeCluster('').make('a', processors=processors)
+    variables = copy_context()
+
+    async def hold() -> None:
+        async with node.lease(ttl=5):
+            await asyncio.sleep(60)
+
+    async def restart() -> None:
+        await node.stop()
+        async with node, node.lease(ttl=3) as lease:
+            await asyncio.sleep(6)
+            assert await node.enqueue('check', lease) is None
+            with suppress(LeaseLost):  # end the old block now, because that needs a running loop
+                variables.run(abandoned.get_coro().close)
+
+    assert loop.run_until_complete(node.solo()) is None
+    abandoned = loop.create_task(hold(), context=variables)
+    loop.run_until_complete(asyncio.sleep(0.5))
+    loop.close()
+    second_loop.run_until_complete(restart())
 
 
 def test_call_that_waited_on_a_closed_loop_is_dropped_without_an_error(
