@@ -164,7 +164,7 @@ async def test_oldest_deferred_suspect_runs_first():
 
 async def test_suspect_that_gets_no_timer_stays_ready_in_protocol_7(monkeypatch):
     use_protocol(monkeypatch, 7)
-    monkeypatch.setattr(schedule, 'MAX_TIMERS', 0)
+    monkeypatch.setattr(schedule, 'MAX_TIMERS_SIZE', 1)
     async with serving(1, 2) as (cluster, queue, *leases):
         await crash_workers(cluster, 2)
         for lease in leases:

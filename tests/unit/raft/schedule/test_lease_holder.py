@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import count, permutations
 
 import pytest
+import pytest_asyncio
 
 from consensual import LeaseLost, NodeStopped, NoLeader, NotInUse, OutcomeUnknown, UnknownAction
 from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
@@ -106,10 +107,16 @@ class ScriptedCluster:
             self.schedule.end_lease(lease, is_expired=True)
 
 
-@pytest.fixture
-def cluster(caplog):
+@pytest_asyncio.fixture
+async def cluster():
+    errors = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
     yield ScriptedCluster()
-    assert not [each for each in caplog.get_records('call') if each.levelname == 'ERROR']
+    releases = asyncio.all_tasks() - {asyncio.current_task()}
+    for release in releases:
+        release.cancel()
+    await asyncio.gather(*releases, return_exceptions=True)
+    assert not errors
 
 
 async def after(seconds, work):
@@ -197,7 +204,7 @@ async def test_body_that_was_cancelled_from_outside_too_stays_cancelled(cluster)
 
 
 async def test_loss_does_not_cancel_a_task_that_has_left_its_block(cluster):
-    cluster.fates[RENEW_LEASES] += [LOST] * 3
+    cluster.fates[RENEW_LEASES] += [LOST] * 100
     other = asyncio.create_task(cluster.hold(NEVER))
     await cluster.hold(1)
     await asyncio.wait([other])
