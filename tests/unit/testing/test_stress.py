@@ -60,11 +60,12 @@ def test_stress_changes_nothing_else_in_the_plan_of_a_seed() -> None:
 
 
 @pytest.mark.more
-def test_compound_faults_extend_a_run_without_changing_its_start() -> None:
-    def run(compound_faults: int) -> list[Any]:
+def test_compound_faults_and_stragglers_extend_a_run_without_changing_its_start() -> None:
+    def run(compound_faults: int, straggler_time: float = 0.0) -> list[Any]:
         """Return the committed entries."""
         plan = replace(draw_plan(0, 1.0), schedule=[])
-        plan = replace(plan, stress=replace(plan.stress, compound_faults=compound_faults))
+        phases = {'compound_faults': compound_faults, 'straggler_time': straggler_time}
+        plan = replace(plan, stress=replace(plan.stress, **phases))
         simulation = plan.simulate()
         assert run_plan(plan, simulation=simulation).broken == []
         history = simulation.world.checker.world_history.clusters[simulation['n1'].disk.cluster_id]
@@ -77,6 +78,8 @@ def test_compound_faults_extend_a_run_without_changing_its_start() -> None:
     changes = [payload for payload in added if type(payload) is Reconfiguration]
     assert any(len(change.configuration.learners) > 1 for change in changes)
     assert any(change.failure for change in changes)  # a learner was dropped
+    with_stragglers = run(0, 0.5)
+    assert with_stragglers[: len(start)] == start != with_stragglers
 
 
 def test_settings_in_a_trace_without_the_limits_have_those_of_production() -> None:
