@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from selenium.webdriver import Chrome
 
-from tests.support.browser import DESKTOP, NEEDS_BROWSER, set_screen
+from tests.support.browser import DESKTOP, FIND_LAYOUT_PROBLEMS, NEEDS_BROWSER, set_screen
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
 from tests.system.browser.dashboard_page import check_layout, dashboard, evaluate
 from tests.system.browser.demo_page import text, until
@@ -47,3 +47,16 @@ async def test_colour_of_a_healthy_node_does_not_depend_on_its_term(browser: Chr
         await node.start()
         await until(lambda: 'term 2' in text(browser, '.node.leader'))
         assert await evaluate(browser, colours) == before
+
+
+async def test_label_is_readable_from_the_moment_that_its_node_is_down(browser: Chrome) -> None:
+    check_at_once = f"""new MutationObserver(() => {{
+        if (all('.member.down').length) window.found ??= (() => {{ {FIND_LAYOUT_PROBLEMS} }})();
+    }}).observe(document.body, {{ subtree: true, attributeFilter: ['class'] }})"""
+    async with dashboard(browser, 'a', 'b', 'c') as (nodes, _):
+        set_screen(browser, *DESKTOP)
+        await until(lambda: text(browser, '[data-node="c"] h3 .role') == 'follower')
+        await evaluate(browser, check_at_once)
+        await nodes[2].stop()
+        await until(lambda: text(browser, '.member.down'))
+        assert await evaluate(browser, 'window.found') == []
