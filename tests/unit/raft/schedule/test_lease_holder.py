@@ -331,7 +331,7 @@ async def test_cancelled_caller_completes_its_last_step_and_stays_cancelled(clus
     step = asyncio.create_task(asyncio.sleep(0.2))
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(cluster.holder.complete(after(0, step)), 0.1)
-    assert step.done()
+    assert step.result() is None
 
 
 async def test_error_of_the_last_step_reaches_the_caller(cluster):
