@@ -144,7 +144,9 @@ async def test_members_ask_each_other_for_their_further_ports_over_tls(
     tls, authority, pem = issue(tmp_path)
     further = {free_url('https'): free_url('https') for _ in range(2)}
     a, b = (
-        Node.from_url(url, sender=Sender(url, ssl=tls), state_machine=KeyValueStore())
+        Node.from_url(
+            url, sender=Sender(url, ssl=tls), state_machine=KeyValueStore(), election_timeout=60
+        )
         for url in further
     )
     credentials = grpc.ssl_channel_credentials(authority, pem, pem)
