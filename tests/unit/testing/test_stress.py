@@ -79,7 +79,8 @@ def test_compound_faults_and_stragglers_extend_a_run_without_changing_its_start(
     assert any(len(change.configuration.learners) > 1 for change in changes)
     assert any(change.failure for change in changes)  # a learner was dropped
     with_stragglers = run(0, 0.5)
-    assert with_stragglers[: len(start)] == start != with_stragglers
+    assert with_stragglers[: len(start)] == start
+    assert len(with_stragglers) > len(run(0, 0.01))  # not `start`: each `settle` adds entries
 
 
 def test_settings_in_a_trace_without_the_limits_have_those_of_production() -> None:
