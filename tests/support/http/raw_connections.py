@@ -15,6 +15,7 @@ from typing import NamedTuple
 from yarl import URL
 
 from consensual.testing.free_ports import free_url
+from tests.support.http.certificates import client_context
 from tests.support.servers import stop_accepting
 
 HEAD = Struct('>IQb')  # size, number and kind
@@ -120,8 +121,9 @@ class RawConnection:
 
 @asynccontextmanager
 async def tcp_connection_to(url: URL) -> AsyncIterator[RawConnection]:
-    """Connect to the host of a URL, without an HTTP request."""
-    reader, writer = await asyncio.open_connection(url.host, url.port)
+    """Connect to the host of a URL, without an HTTP request. For https, see `certificates`."""
+    context = client_context() if url.scheme == 'https' else None
+    reader, writer = await asyncio.open_connection(url.host, url.port, ssl=context)
     try:
         yield RawConnection(reader, writer)
     finally:

@@ -219,11 +219,15 @@ async def test_client_that_does_not_read_its_watch_is_disconnected(
 
 
 @pytest.mark.more
-async def test_unread_answers_are_limited_and_their_client_is_disconnected() -> None:
+@pytest.mark.parametrize('has_tls', [False, True])
+async def test_unread_answers_are_limited_and_their_client_is_disconnected(has_tls: bool) -> None:
     """As long as it may still read, other large reads are refused."""
     ticks = count()
     unread = RouteLimits(2_000_000, clock=lambda: next(ticks) * 0.2)
-    async with served_store(unread=unread) as port, port.connect(SMALL_WINDOW) as channel:
+    async with (
+        served_store(unread=unread, has_tls=has_tls) as port,
+        port.connect(SMALL_WINDOW) as channel,
+    ):
         await port.client.ask('kv/put', {'key': A, 'value': b64encode(b'x' * 700_000).decode()})
         calls = [await GrpcClient(channel).open('kv/range', {'key': A}) for _ in range(2)]
         for call in calls:

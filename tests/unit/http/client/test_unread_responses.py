@@ -11,8 +11,8 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from aiohttp import ClientSession, web
-from aiohttp.test_utils import TestClient, TestServer
+from aiohttp import ClientSession, TCPConnector, web
+from aiohttp.test_utils import TestServer
 from yarl import URL
 
 from consensual._net.route_limits import STALL_TIMEOUT, RouteLimits
@@ -23,6 +23,7 @@ from consensual.http.rest.routes import Rest
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import Overloaded
 from tests.support.cluster import NodeCluster
+from tests.support.http.certificates import client_context, server_context
 from tests.support.http.raw_connections import tcp_connection_to
 from tests.support.http.serving import Open
 from tests.support.waiting import until
@@ -114,7 +115,7 @@ class Machine(KeyValueStore):
 
 
 @asynccontextmanager
-async def served_node() -> AsyncIterator[URL]:
+async def served_node(scheme: str) -> AsyncIterator[URL]:
     """Serve a node with `SIZE` bytes in its store; yield its URL."""
     unread, app = RouteLimits(LIMIT), web.Application()
     async with asyncio.timeout(60), NodeCluster('a', state_machine=Machine()) as cluster:
@@ -125,12 +126,18 @@ async def served_node() -> AsyncIterator[URL]:
         for number in range(16):
             value = 'x' * (SIZE // 16)
             await node.execute('put', {'key': f'{number}', 'value': value}, timeout=30)
-        async with TestClient(TestServer(app)) as client:
-            yield client.make_url('')
+        server = TestServer(app)
+        await server.start_server(ssl=server_context() if scheme == 'https' else None)
+        async with server:
+            yield server.make_url('')
+
+
+def new_session() -> ClientSession:
+    return ClientSession(connector=TCPConnector(ssl=client_context()))
 
 
 async def ask_rest(url: URL) -> bool:
-    async with ClientSession() as session, session.post(url / 'text') as response:
+    async with new_session() as session, session.post(url / 'text') as response:
         assert response.status in (200, 503)
         return response.status == 200 and (await response.json())['result'] == 'x' * SIZE
 
@@ -140,7 +147,7 @@ RANGE = {'key': base64('0'), 'range_end': base64(':')}
 
 async def ask_etcd(url: URL) -> bool:
     path = url / 'v3/kv/range'
-    async with ClientSession() as session, session.post(path, json=RANGE) as response:
+    async with new_session() as session, session.post(path, json=RANGE) as response:
         assert response.status in (200, 429)
         return response.status == 200 and (await response.json())['count'] == '16'
 
@@ -178,6 +185,7 @@ async def silent_client(url: URL) -> AsyncIterator[None]:
 
 @pytest.mark.more
 @pytest.mark.asyncio
+@pytest.mark.parametrize('scheme', ['http', 'https'])
 @pytest.mark.parametrize(
     ('connect', 'ask'),
     [
@@ -190,12 +198,27 @@ async def silent_client(url: URL) -> AsyncIterator[None]:
 async def test_unread_answers_of_one_route_leave_no_room_for_those_of_another(
     connect: Callable[[URL], AbstractAsyncContextManager[None]],
     ask: Callable[[URL], Awaitable[bool]],
+    scheme: str,
 ) -> None:
     """When their clients have disconnected, there is room again. Small answers always have room."""
-    async with served_node() as url:
+    async with served_node(scheme) as url:
         assert await ask(url)
         async with connect(url), connect(url):
             await until(partial(is_refused, ask, url))
-            async with ClientSession() as session, session.get(url / 'status') as response:
+            async with new_session() as session, session.get(url / 'status') as response:
                 assert response.status == 200
         await until(partial(ask, url))
+
+
+@pytest.mark.more
+@pytest.mark.asyncio
+@pytest.mark.parametrize('scheme', ['http', 'https'])
+@pytest.mark.parametrize('ask', [ask_rest, ask_etcd, ask_as_client])
+async def test_clients_that_have_left_cost_no_other_its_answer(
+    ask: Callable[[URL], Awaitable[bool]], scheme: str
+) -> None:
+    """Together the answers exceed the limit, so the node measures all connections that it knows."""
+    async with served_node(scheme) as url:
+        for _ in range(3):
+            await until(partial(ask_as_client, url))
+            await until(partial(ask, url))
