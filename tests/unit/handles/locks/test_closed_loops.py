@@ -1,0 +1,50 @@
+"""Callers that a closed event loop has left behind do not block those of the next loop."""
+
+import asyncio
+import gc
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.blockable_loop import BlockableLoop
+from tests.support.blockable_loop import loop as loop  # noqa: PLC0414 - a fixture
+from tests.support.blockable_loop import second_loop as second_loop  # noqa: PLC0414
+from tests.support.objects.clusters import one_node
+from tests.unit.handles.locks.lock_costs import seconds_to_acquire
+
+pytestmark = [
+    pytest.mark.filterwarnings('ignore::ResourceWarning'),
+    # An abandoned call cannot clean up without its loop.
+    pytest.mark.filterwarnings('ignore::pytest.PytestUnraisableExceptionWarning'),
+]
+
+
+@pytest.fixture(autouse=True)
+def collect_abandoned_calls() -> Iterator[None]:
+    """Otherwise their errors would be reported in a later test."""
+    yield
+    gc.collect()
+
+
+@pytest.mark.parametrize('seconds', [0, 0.5], ids=['choosing a strategy', 'waiting'])
+def test_waiter_gets_the_lock_although_a_closed_loop_has_left_another_caller_behind(
+    loop: BlockableLoop, second_loop: BlockableLoop, seconds: float
+) -> None:
+    """Otherwise it could keep the lock for ever, without knowing that it has got it."""
+    cluster = one_node()
+
+    async def abandon_a_caller() -> asyncio.Task[float]:
+        await cluster.start()
+        await cluster.node.execute('@locks.acquire', {'name': 'x', 'owner': 'other', 'ttl': 3})
+        caller = asyncio.create_task(seconds_to_acquire(cluster, ttl=2))
+        await asyncio.sleep(seconds)
+        return caller
+
+    async def restart() -> None:
+        async with cluster, asyncio.timeout(10):
+            await seconds_to_acquire(cluster)
+
+    abandoned = loop.run_until_complete(abandon_a_caller())
+    loop.close()
+    second_loop.run_until_complete(restart())
+    assert not abandoned.done()
