@@ -136,6 +136,25 @@ def test_backup_that_is_still_in_the_write_ahead_log_is_not_complete(
     assert [*tmp_path.iterdir()] == []
 
 
+@pytest.mark.parametrize('suffix', ['-journal', '-wal', '-wal.kept', '-shm'])
+def test_interrupted_backup_leaves_only_the_earlier_file(
+    suffix: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Interrupted(Database):
+        def close(self) -> None:
+            super().close()
+            (temporary,) = tmp_path.glob('*.part')
+            Path(f'{temporary}{suffix}').touch()
+            raise KeyboardInterrupt
+
+    path = tmp_path / 'backup.db'
+    path.write_bytes(b'earlier')
+    monkeypatch.setattr('consensual.storage.backup.Database', Interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        write_backup(path, BACKUP, replace=True)
+    assert ([*tmp_path.iterdir()], path.read_bytes()) == ([path], b'earlier')
+
+
 @pytest.mark.more
 def test_damaged_byte_is_noticed_wherever_it_is(tmp_path: Path) -> None:
     """SQLite leaves some bytes of a file unused. Damage there changes nothing that is restored."""
