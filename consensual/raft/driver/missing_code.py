@@ -13,8 +13,15 @@ from collections.abc import Sequence
 
 from consensual.raft.core.command_batches import split
 from consensual.raft.core.effects import Effects
-from consensual.raft.core.log import Command, Entry, is_marker
-from consensual.raft.core.messages import AppendEntriesReply, Reply, WriteInProgress
+from consensual.raft.core.log import Command, is_marker
+from consensual.raft.core.messages import (
+    AppendEntriesReply,
+    InstallSnapshotReply,
+    Reason,
+    Refused,
+    Reply,
+    WriteInProgress,
+)
 from consensual.raft.core.sessions import is_acknowledgement
 from consensual.raft.core.state import ConfigurationEntry, State
 from consensual.raft.driver.apply.applier import Applier
@@ -49,15 +56,19 @@ class MissingCode:
             self._index = 0
         if (snapshot := effects.restore_snapshot) is not None:
             self._index = 0 if self._applier.machine.can_snapshot else snapshot.index
+        handlers = self._applier.handlers
         for index, entry in enumerate(effects.committed, effects.first_committed_index):
-            if self._lacks_handler(entry):
+            payload = entry.payload
+            # No call for the usual entry: after a restart, the whole log is committed in one turn.
+            if type(payload) is not Command or payload.action in handlers:
+                continue
+            if self._lacks_handler(payload):
                 self._index = index
 
-    def _lacks_handler(self, entry: Entry) -> bool:
-        payload = entry.payload
-        if type(payload) is not Command or is_marker(payload) or is_acknowledgement(payload):
+    def _lacks_handler(self, command: Command) -> bool:
+        if is_marker(command) or is_acknowledgement(command):
             return False
-        names, _ = split(payload)
+        names, _ = split(command)
         return not self._applier.handlers.keys() >= set(names)
 
 
@@ -69,6 +80,8 @@ def withhold_acknowledgement(state: State, reply: Reply) -> Reply:
     """
     if not state.is_among(state.configuration.learners):
         return reply
+    if type(reply) is InstallSnapshotReply and reply.is_installed:
+        return Refused(Reason.BUSY)  # the snapshot may cover the entry that added this node
     # A slow disk acknowledges entries through the `durable_index` of `WriteInProgress`.
     if type(reply) is WriteInProgress or (type(reply) is AppendEntriesReply and reply.success):
         return WriteInProgress(reply.route, reply.number, pressure=reply.pressure)

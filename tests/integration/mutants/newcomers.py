@@ -8,7 +8,7 @@ TESTS = 'tests/unit/raft/node/membership/test_missing_code.py'
 NEWCOMERS = (
     Mutant(
         'learner_without_a_handler_acknowledges',
-        Edit(RULE, 'if self._lacks_handler(entry):', 'if False:'),
+        Edit(RULE, 'if self._lacks_handler(payload):', 'if False:'),
         'a learner withholds its acknowledgements while it lacks a handler',
         0,
         killed_by=(TESTS, 'test_newcomers_without_the_code_are_dropped'),
@@ -22,7 +22,7 @@ NEWCOMERS = (
     ),
     Mutant(
         'acknowledgement_needs_a_handler',
-        Edit(RULE, ' or is_acknowledgement(payload):', ':'),
+        Edit(RULE, ' or is_acknowledgement(command):', ':'),
         'an entry that calls no handler delays no promotion',
         0,
         killed_by=(TESTS, 'test_slow_newcomer_is_promoted_before_it_has_applied_the_log'),
