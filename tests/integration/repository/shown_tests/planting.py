@@ -60,7 +60,7 @@ class Row:
     code: tuple[str, ...] = ()
     """The other files that edits apply to."""
 
-    bugs: tuple[Bug, ...]
+    bugs: tuple[Bug, ...] = ()
 
     long_bugs: tuple[Bug, ...] = ()
     """Further bugs, which only `--long` plants."""
@@ -72,7 +72,7 @@ class Row:
     """Code that creates what the test needs, apart from the page's Python files."""
 
     shortening: Edit | None = None
-    """Makes the run without bugs quick. The whole run is then a long test."""
+    """Makes the run without bugs quick enough for `--more`. `--long` runs the whole test."""
 
     @property
     def file(self) -> str:

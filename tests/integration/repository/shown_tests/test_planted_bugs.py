@@ -101,18 +101,19 @@ def test_every_shown_test_has_a_row_with_bugs() -> None:
     patterns = 'README.md', 'docs/**/*.md', 'examples/**/*.md', 'examples/**/*.py'
     paths = [path for pattern in patterns for path in ROOT.glob(pattern)]
     shown = [(path, name) for path in paths for name in list_shown_tests(path)]
-    assert sorted(shown) == sorted((ROOT / row.page, row.name) for row in ROWS if row.bugs)
+    listed = [(ROOT / row.page, row.name) for row in ROWS if row.bugs or row.long_bugs]
+    assert sorted(shown) == sorted(listed)
 
 
-@pytest.mark.parametrize('row', ROWS, ids=lambda row: row.name)
+@pytest.mark.parametrize('row', [row for row in ROWS if row.bugs], ids=lambda row: row.name)
 def test_shown_test_passes_without_bugs(row: Row, runner: Runner, tmp_path: Path) -> None:
     run = runner.run(row, (row.shortening,) if row.shortening else (), tmp_path)
     assert run.has_passed(), run.output
 
 
 @pytest.mark.long
-@pytest.mark.parametrize('row', [row for row in ROWS if row.shortening], ids=lambda row: row.name)
-def test_shown_test_passes_all_its_examples(row: Row, runner: Runner, tmp_path: Path) -> None:
+@pytest.mark.parametrize('row', ROWS, ids=lambda row: row.name)
+def test_shown_test_passes_at_its_full_length(row: Row, runner: Runner, tmp_path: Path) -> None:
     run = runner.run(row, (), tmp_path)
     assert run.has_passed(), run.output
 
