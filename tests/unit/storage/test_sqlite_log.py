@@ -26,6 +26,7 @@ from tests.support.sqlite.sqlite_files import (
     make_format_1,
 )
 from tests.unit.storage.kill_points import load, recorded
+from tests.unit.storage.written_files import write_all
 
 pytestmark = pytest.mark.usefixtures('unsynced')
 
@@ -42,15 +43,6 @@ NEW = Entry(2, 99.0, Command(1, 99, 1, 'act', 'new'))
 def compaction(log_start: int) -> Write:
     """Return a write that drops the entries before this index. A snapshot covers them."""
     return Write(4, snapshot=replace(SNAPSHOT, index=log_start - 1), log_start=log_start)
-
-
-def write_all(path: Path, writes: Sequence[Write]) -> Path:
-    """Open the file, carry out the writes, and close it. Return the path."""
-    with closing(Database(path)) as database:
-        database.load()
-        for write in writes:
-            database.write(write)
-    return path
 
 
 def model_of(writes: Sequence[Write]) -> Stored | None:
