@@ -7,6 +7,7 @@ import stat
 import sys
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -17,13 +18,13 @@ from consensual.cli.config import Config, Secrets
 from consensual.cli.serve.main import serve
 from consensual.cli.text_input import ConfigError
 from consensual.machines import Lock
-from consensual.raft.errors import StorageError
+from consensual.raft.errors import StorageError, StorageFailed, StorageFull
 from consensual.storage.backup import read_backup, write_backup
 from consensual.storage.directory import adopt_readdressed
-from consensual.storage.sqlite.files import sync_directory, wal_of
+from consensual.storage.sqlite.files import sync_directory, sync_if_supported, wal_of
 from consensual.storage.sqlite.reader import PREALLOCATED_WAL_SIZE, check_wal
 from consensual.storage.sqlite.writer import Database
-from tests.support.sqlite.sqlite_files import FRAME, HARD_STATE, append, written_in
+from tests.support.sqlite.sqlite_files import FRAME, HARD_STATE, append, count_commands, written_in
 from tests.unit.storage.example_backup import BACKUP
 from tests.unit.storage.failing_checkpoints import failing_steps
 from tests.unit.storage.kill_points import load
@@ -136,6 +137,13 @@ def test_final_name_of_a_backup_is_synced(tmp_path: Path, synced: Synced) -> Non
     assert without_logs(synced[tmp_path]) == ['backup.db']
 
 
+def test_regular_file_is_synced_on_request(tmp_path: Path, synced: Synced) -> None:
+    with (tmp_path / 'export').open('wb', buffering=0) as file:
+        file.write(b'data')
+        sync_if_supported(file.fileno())
+    assert synced == {tmp_path / 'export': b'data'}
+
+
 def test_new_name_of_a_readdressed_file_is_synced(tmp_path: Path, synced: Synced) -> None:
     with closing(Database(tmp_path / 'old.db')) as database:
         database.load()
@@ -188,6 +196,20 @@ def test_log_of_a_killed_node_is_synced_before_it_grows(tmp_path: Path, synced: 
     content = wal_of(killed).read_bytes()
     load(killed)
     assert synced[wal_of(killed)] == content
+
+
+@pytest.mark.parametrize(('name', 'expected'), [('EIO', StorageFailed), ('ENOSPC', StorageFull)])
+def test_failed_sync_of_the_log_of_a_killed_node_is_a_storage_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, expected: type[StorageError]
+) -> None:
+    killed = killed_after(tmp_path / 'node.db', 3)
+    failure = Mock(side_effect=OSError(getattr(errno, name), name))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, 'fsync', failure)
+        patch.setattr(fcntl, 'fcntl', failure)  # for macOS
+        with pytest.raises(expected, match=name):
+            load(killed)
+    assert count_commands(load(killed)) == 3
 
 
 def test_erased_end_of_a_torn_write_is_synced(tmp_path: Path, synced: Synced) -> None:
