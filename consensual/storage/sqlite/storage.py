@@ -184,9 +184,10 @@ class SQLiteStorage:
             )
         except BaseException:
             # The thread closes and unlocks the file later. The next `load` waits for its end.
-            self._writer = None
-            self._previous_writer = writer
-            writer.shut_down()
+            if self._writer is writer:  # after a `close`, a later `load` may have its own writer
+                self._writer = None
+                self._previous_writer = writer
+                writer.shut_down()
             raise
         return stored
 
