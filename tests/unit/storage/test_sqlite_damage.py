@@ -186,6 +186,14 @@ async def test_log_that_cannot_be_read_does_not_count_as_empty(
         await load(path)
 
 
+async def test_snapshot_that_cannot_be_decoded_is_found(tmp_path: Path) -> None:
+    path = await make(tmp_path / 'node.db')
+    columns = [*records.snapshot_row(SNAPSHOT, range(1, 2))[:-1]]
+    columns[5] = 'no configuration'
+    execute(path, records.REPLACE_SNAPSHOT, (*columns, records.checksum(tuple(columns))))
+    await check_corrupted(path, 'the snapshot cannot be decoded')
+
+
 async def test_gap_between_snapshot_and_log_is_found(tmp_path: Path) -> None:
     """All records are valid, but an entry between the snapshot and the log is missing."""
     path = await make(tmp_path / 'node.db')
