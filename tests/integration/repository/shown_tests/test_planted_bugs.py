@@ -16,9 +16,12 @@ import pytest
 
 from tests.integration.repository.shown_tests.planting import Bug, Edit, Row, bug, write_test
 from tests.integration.repository.shown_tests.table import ROWS
-from tests.support.pages import BLOCK, PYTEST_OPTIONS, ROOT, RUN_TIMEOUT, environment
+from tests.support.pages import BLOCK, PYTEST_OPTIONS, ROOT, environment
 
 pytestmark = pytest.mark.skipif(not hasattr(os, 'fork'), reason='the runner needs fork')
+
+RUN_TIMEOUT = 900
+"""Seconds until a run counts as hung. On a busy machine, a property test takes minutes."""
 
 TEST_NAME = re.compile(
     r'^(?: *(?:async )?def (test\w*)\(|class (Test\w*)|(Test\w*) = )', re.MULTILINE
