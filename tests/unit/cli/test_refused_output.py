@@ -1,0 +1,149 @@
+"""A command whose result is its output succeeds only if the file system has taken all of it."""
+
+import errno
+import io
+import os
+import sys
+from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
+from functools import partial
+
+import pytest
+
+from consensual.storage.backup import write_backup
+from tests.support.http.served_cluster import cluster_served, consensual
+from tests.support.sqlite.sqlite_files import make
+
+pytestmark = [
+    pytest.mark.asyncio,
+    pytest.mark.skipif(sys.platform != 'linux', reason='other systems sync and fail differently'),
+]
+
+COMMANDS = [
+    'backup - --node {url}',
+    'kv export --node {url}',
+    'storage export {folder}/node.db',
+    'state --node {url}',
+    'state --backup {folder}/backup.db',
+]
+
+
+@contextmanager
+def healthy(path):
+    with path.open('wb') as file:
+        yield file.fileno()
+
+
+@contextmanager
+def full_before_the_last_byte(path):
+    """The last write is short. `path` has the whole output of an earlier run."""
+    import resource  # noqa: PLC0415 - not on every platform
+
+    limit = 1 << 30  # so high that no other file reaches it
+    room = path.stat().st_size - 1
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    with healthy(path) as descriptor:
+        os.lseek(descriptor, limit - room, os.SEEK_SET)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (limit, hard))
+        try:
+            yield descriptor
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+            path.unlink()
+
+
+@contextmanager
+def full_pipe_that_does_not_block(_path):
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with suppress(BlockingIOError):
+        while True:
+            os.write(writer, bytes(4096))
+    try:
+        yield writer
+    finally:
+        os.close(reader)
+        os.close(writer)
+
+
+@contextmanager
+def read_only(path):
+    with path.open('rb') as file:
+        yield file.fileno()
+
+
+@contextmanager
+def failing(name, number, path):
+    """The function `name` of `os` fails for the file, like `close` on a share over its quota."""
+
+    def refuse(descriptor):
+        is_output = os.path.samestat(os.fstat(descriptor), path.stat())
+        original(descriptor)
+        if is_output:
+            raise OSError(number, os.strerror(number))
+
+    original = getattr(os, name)
+    with healthy(path) as descriptor, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, name, refuse)
+        yield descriptor
+
+
+FAULTS = {  # with the cause that the command must name, and the commands that notice it
+    'short write': (full_before_the_last_byte, 'File too large', COMMANDS),
+    'blocked write': (full_pipe_that_does_not_block, 'without blocking', COMMANDS),
+    'failed write': (read_only, 'Bad file descriptor', COMMANDS),
+    'quota at close': (partial(failing, 'close', errno.EDQUOT), 'uota exceeded', COMMANDS),
+    'denial at close': (partial(failing, 'close', errno.EACCES), 'Permission denied', COMMANDS),
+    # The others do not sync, because a mounted bucket may accept no second export afterwards.
+    'failed sync': (partial(failing, 'fsync', errno.ENOSPC), 'No space left', COMMANDS[:1]),
+    'unsupported sync': (partial(failing, 'fsync', errno.EINVAL), '', []),
+}
+
+
+async def run_into(output, line, *, is_buffered=True):
+    """Run a command whose standard output is the descriptor that `output` yields."""
+    with ExitStack() as stack:
+        raw = io.FileIO(stack.enter_context(output), 'w', closefd=False)
+        buffer = io.BufferedWriter(raw) if is_buffered else raw  # as with PYTHONUNBUFFERED
+        stream = io.TextIOWrapper(buffer, 'utf-8', write_through=not is_buffered)
+        stack.enter_context(redirect_stdout(stack.enter_context(stream)))
+        return await consensual(*line.split())
+
+
+@pytest.mark.parametrize('is_buffered', [True, pytest.param(False, id='unbuffered')])
+@pytest.mark.parametrize('fault', FAULTS)
+@pytest.mark.parametrize('command', COMMANDS)
+async def test_refused_output_fails_the_command(command, fault, is_buffered, tmp_path, capsys):
+    faulty, cause, noticing = FAULTS[fault]
+    path = tmp_path / 'output'
+    async with cluster_served(1) as (node,):
+        await node.execute('put', {'key': 'a', 'value': 1})
+        if 'node.db' in command:
+            await make(tmp_path / 'node.db')
+        if 'backup.db' in command:
+            write_backup(tmp_path / 'backup.db', await node.operations.back_up())
+        line = command.format(url=node.url, folder=tmp_path)
+        assert await run_into(healthy(path), line, is_buffered=is_buffered) == 0
+        capsys.readouterr()
+        status = await run_into(faulty(path), line, is_buffered=is_buffered)
+    errors = capsys.readouterr().err
+    if command in noticing:
+        assert status == 1
+        assert errors.startswith('consensual: the output is incomplete: ')
+        assert cause in errors
+    else:
+        assert (status, 'incomplete' in errors) == (0, False)
+
+
+async def test_applied_change_succeeds_although_its_output_is_refused_at_close(tmp_path):
+    """Status 1 means that the change was rejected, so the caller would repeat it."""
+    async with cluster_served(1) as (node,):
+        output = failing('close', errno.EDQUOT, tmp_path / 'output')
+        assert await run_into(output, f'kv put a 1 --node {node.url}') == 0
+
+
+async def test_state_can_be_captured_as_text():
+    async with cluster_served(1) as (node,):
+        await node.execute('put', {'key': 'precious', 'value': 1})
+        with redirect_stdout(io.StringIO()) as output:
+            assert await consensual('state', '--node', node.url) == 0
+    assert 'precious' in output.getvalue()
