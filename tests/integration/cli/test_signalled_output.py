@@ -60,6 +60,33 @@ async def test_ctrl_c_keeps_the_earlier_backup(moment, tmp_path):
     assert ([*tmp_path.iterdir()], path.read_bytes()) == ([path], b'earlier')
 
 
+async def test_backup_leaves_ctrl_c_to_the_handler_of_a_program_that_calls_main(tmp_path):
+    program = """import sys
+from consensual.cli import main
+signal.signal(signal.SIGINT, lambda *_: print('deferred', file=sys.stderr))
+sys.exit(main(sys.argv[1:]))"""
+    path = tmp_path / 'backup.db'
+    async with cluster_served(1) as (node,):
+        words = '-c', CTRL_C['during the verification'] + program, 'backup', path
+        done = await asyncio.to_thread(
+            subprocess.run,
+            [sys.executable, *words, '--node', str(node.url)],
+            capture_output=True,
+            timeout=600,
+        )
+    assert (done.returncode, path.exists()) == (0, True)
+    assert b'deferred' in done.stderr
+
+
+async def test_one_ctrl_c_ends_an_export_in_the_middle_of_a_page(tmp_path):
+    def press_ctrl_c(process):
+        process.send_signal(signal.SIGINT)
+
+    status, output = await disturb_output('kv export --node {url}', tmp_path, press_ctrl_c)
+    assert status == 130
+    assert len(output) < 3 * len(LARGE)  # the page of three keys was not written to its end
+
+
 async def disturb_output(line, folder, disturb):
     """Call `disturb` once an unbuffered command has begun to write; return status and output."""
 

@@ -147,3 +147,35 @@ async def test_state_can_be_captured_as_text():
         with redirect_stdout(io.StringIO()) as output:
             assert await consensual('state', '--node', node.url) == 0
     assert 'precious' in output.getvalue()
+
+
+async def test_state_can_be_captured_by_a_stream_with_a_negative_descriptor():
+    class Capture(io.StringIO):
+        def fileno(self):
+            return -1
+
+    async with cluster_served(1) as (node,):
+        with redirect_stdout(Capture()) as output:
+            assert await consensual('state', '--node', node.url) == 0
+    assert output.getvalue()
+
+
+async def test_state_passes_through_a_wrapper_around_unbuffered_output(tmp_path):
+    class Tee:
+        text = ''
+
+        def write(self, text):
+            self.text += text
+            return stream.write(text)
+
+        def __getattr__(self, name):
+            return getattr(stream, name)
+
+    path = tmp_path / 'output'
+    async with cluster_served(1) as (node,):
+        with (
+            io.TextIOWrapper(io.FileIO(path, 'w'), 'utf-8') as stream,
+            redirect_stdout(Tee()) as tee,
+        ):
+            assert await consensual('state', '--node', node.url) == 0
+    assert tee.text == path.read_text() != ''
