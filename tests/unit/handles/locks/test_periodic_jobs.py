@@ -1,9 +1,10 @@
-"""What a periodic job logs, and when it runs after its period was changed."""
+"""What a periodic job logs, and when it runs after a failure, a restart or a change of period."""
 
 import asyncio
 import logging
 import threading
 from hashlib import sha256
+from itertools import pairwise
 
 import pytest
 
@@ -11,7 +12,8 @@ from consensual._handles import jobs
 from consensual.collections import Counter
 from consensual.machines import KeyValueStore, Lock
 from consensual.testing import Simulation
-from tests.support.objects.clusters import LIMIT, blocking_node
+from tests.support.objects.clusters import LIMIT, blocking_node, use_protocol
+from tests.unit.handles.locks.scene import LockWithoutLeases
 
 
 @pytest.fixture
@@ -162,3 +164,88 @@ def test_shorter_period_counts_from_a_run_that_an_earlier_release_has_recorded(s
     start(simulation, job, 100)
     assert simulation.run_until(lambda: starts, 300)
     assert starts[0] - recorded_at == pytest.approx(100, abs=0.5)
+
+
+def deploy(simulation, deployments):
+    """Run a job in one process after another, each with a period and for some seconds.
+
+    Return the seconds between the starts of its runs.
+    """
+    starts = []
+
+    async def job(_):
+        starts.append(simulation.now)
+        await asyncio.sleep(1)
+
+    for every, seconds in deployments:
+        call = start(simulation, job, every)
+        simulation.run(seconds)
+        assert not call.is_done
+        call.cancel()
+    return [round(after - before) for before, after in pairwise(starts)]
+
+
+@pytest.mark.parametrize('simulation', [KeyValueStore, Lock, LockWithoutLeases], indirect=True)
+def test_next_holder_counts_from_the_latest_of_several_runs(simulation, caplog):
+    """In the last deployment, each run takes longer than the period."""
+    gaps = deploy(simulation, [(20, 5), (4, 6), (4, 4), (0.5, 2.5)])
+    assert gaps == [5, 4, 4, 2, 1, 1]
+    assert [each for each in caplog.records if each.levelno >= logging.WARNING] == []
+
+
+@pytest.mark.parametrize('machine', [KeyValueStore, Lock])
+@pytest.mark.parametrize(('protocol', 'gaps'), [(2, [5]), (3, [8])])
+def test_schedules_begin_with_protocol_version_3(machine, protocol, gaps, monkeypatch):
+    use_protocol(monkeypatch, protocol)
+    with Simulation(machine, heartbeat=5, is_watched=False, is_traced=False) as simulation:
+        simulation.start_cluster(1)
+        assert deploy(simulation, [(8, 5), (8, 5)]) == gaps
+
+
+def test_job_that_keeps_failing_is_still_tried_once_a_minute(simulation):
+    starts = []
+
+    async def job(_):
+        starts.append(simulation.now)
+        raise ValueError
+
+    start(simulation, job, 1)
+    assert simulation.run_until(lambda: len(starts) == 9, 600)
+    assert starts[-1] - starts[-2] < 61
+
+
+def test_job_that_asks_to_exit_while_it_loses_its_lock_ends_the_call(simulation):
+    class Exit(BaseException):
+        """Like `SystemExit`, which would stop the event loop."""
+
+    async def job(_):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            raise Exit
+
+    async def serve():
+        with pytest.raises(Exit):
+            await client.run_exclusively('job', job, every=60, ttl=2)
+
+    client = simulation.client('holder')
+    call = client.call(serve())
+    simulation.run(0.5)
+    simulation.isolate('holder')
+    call.result(3)
+
+
+def test_blocking_job_goes_on_after_its_cluster_was_restarted(monkeypatch):
+    monkeypatch.setattr(jobs, 'FIRST_PAUSE', 0.01)
+    tokens = []
+
+    def job(token):
+        tokens.append(token)
+        if len(tokens) > 1:
+            raise SystemExit
+        cluster.stop()
+        cluster.start()
+
+    with blocking_node() as cluster, pytest.raises(SystemExit):
+        cluster.run_exclusively('job', job, every=0.01, ttl=0.5)
+    assert tokens[1] > tokens[0]

@@ -12,26 +12,23 @@ from consensual._handles.locks import key_value
 from consensual.http.client import calls
 from consensual.http.client.protocol import MESSAGE_LENGTH
 from consensual.machines import KeyValueStore
-from consensual.testing import Simulation
 from tests.support.work import count_calls
+from tests.unit.handles.locks.scene import Scene, intercept
+
+pytestmark = pytest.mark.simulated
 
 QUEUE = f'@waiting/{sha256(b"x").hexdigest()}/'
 
 
-class Scene:
-    """One node, and its clients.
+class StoreScene(Scene):
+    """A scene on the key-value store.
 
-    turns: the label of each holder so far.
     queries: how often the node has run each query.
     """
 
     def __init__(self):
-        self.turns = []
         self.queries = Counter()
-        self.simulation = Simulation(
-            self._make_store, heartbeat=1, compares_states=False, is_traced=False
-        )
-        self.run = self.simulation.run
+        super().__init__(self._make_store, heartbeat=1, is_watched=True)
 
     def _make_store(self):
         def counted(name, query):
@@ -46,25 +43,6 @@ class Scene:
         store.queries = {name: counted(name, query) for name, query in store.queries.items()}
         return store
 
-    def ask(self, label, seconds=0.0, client=None, name='x', **options):
-        """Let a client, by default a new one, ask for the lock. Return when it holds or waits."""
-        client = client or self.simulation.client(label)
-
-        async def take_turn():
-            async with client.lock(name, **options):
-                self.turns.append(label)
-                await asyncio.sleep(seconds)
-
-        call = client.call(take_turn())
-        self.run(0.1)
-        return call
-
-    def execute(self, action, parameters):
-        return self.operator.call(self.operator.execute(action, parameters)).result()
-
-    def query(self, name, parameters=None):
-        return self.operator.call(self.operator.query(name, parameters)).result()
-
     def keys(self):
         return [each['key'] for each in self.query('range', {'prefix': ''})['items']]
 
@@ -74,10 +52,7 @@ class Scene:
 
 @pytest.fixture
 def scene():
-    scene = Scene()
-    with scene.simulation as simulation:
-        [scene.node] = simulation.start_cluster(1)
-        scene.operator = simulation.client('operator')
+    with StoreScene() as scene:
         yield scene
 
 
@@ -120,6 +95,28 @@ def test_waiter_whose_place_has_expired_queues_again_at_the_end(scene):
 
 
 @pytest.mark.parametrize('shares_client', [False, True])
+def test_waiter_behind_another_queues_again_as_soon_as_its_place_has_expired(scene, shares_client):
+    scene.ask('holder', 5)
+    scene.ask('first', client=scene.operator if shares_client else None)
+    paused = scene.ask('paused', client=scene.operator, ttl=2)
+    scene.operator.pause(3)
+    scene.run(4)
+    scene.ask('later').result(2)
+    paused.result(1)
+    assert scene.turns == ['holder', 'first', 'paused', 'later']
+
+
+def test_slow_waiter_keeps_its_turn_while_its_place_lasts(scene):
+    scene.ask('holder', 2)
+    scene.ask('slow')
+    scene.ask('impatient', timeout=1)
+    last = scene.ask('last')
+    scene.simulation.clients['slow'].pause(6)
+    last.result(7)
+    assert scene.turns == ['holder', 'slow', 'last']
+
+
+@pytest.mark.parametrize('shares_client', [False, True])
 def test_turn_wakes_only_the_next_waiter(scene, shares_client):
     client = scene.operator if shares_client else None
     scene.ask('holder', 2)
@@ -140,7 +137,7 @@ def test_waiter_leaves_no_key_and_no_lease(scene, timeout, ttl):
     assert (scene.keys(), scene.query('leases')['leases']) == ([], [])
 
 
-@pytest.mark.parametrize('client_timeout', [1, 5])
+@pytest.mark.parametrize('client_timeout', [1, 5, 60])
 def test_leftovers_of_an_earlier_release_are_passed_even_without_waiting(scene, client_timeout):
     for owner in 'abcde':
         scene.join_as_earlier_release(owner)
@@ -162,6 +159,29 @@ def test_waiter_of_an_earlier_release_keeps_its_turn_for_2_s(scene):
     assert scene.turns == ['holder']
     scene.execute('delete', {'key': '@locks/x'})
     new.result(0.2)
+
+
+def test_waiter_of_an_earlier_release_gets_its_turn_when_the_one_ahead_leaves(scene):
+    for owner in 'ab':
+        scene.join_as_earlier_release(owner)
+    new = scene.ask('new')
+    scene.execute('delete', {'key': f'{QUEUE}a'})
+    scene.run(1)
+    assert scene.turns == []
+    new.result(2)
+
+
+def test_waiter_that_polls_notices_that_the_one_ahead_has_moved_behind_it(scene, monkeypatch):
+    """Otherwise each would wait for the other."""
+    monkeypatch.setattr(key_value, 'CALL_LIMIT', 0)
+    lease = scene.execute('grant', {'ttl': 600})['id']
+    put = {'op': 'put', 'key': f'{QUEUE}other', 'lease': lease}
+    scene.execute('transaction', {'success': [put]})
+    waiter = scene.ask('waiter')
+    scene.simulation.clients['waiter'].pause(0.5)
+    scene.execute('delete', {'key': put['key']})
+    scene.execute('transaction', {'success': [put]})
+    waiter.result(2)
 
 
 def test_waiter_notices_a_release_that_was_compacted_away(scene):
@@ -194,7 +214,7 @@ def list_concerts(city: str) -> list[str]:
 
 @pytest.mark.parametrize('events', [None, list_concerts, lambda _: {'own': 'result'}])
 def test_waiters_take_turns_on_an_extended_store_that_hides_or_replaces_events(events):
-    class Extended(Scene):
+    class Extended(StoreScene):
         def _make_store(self):
             store = super()._make_store()
             del store.queries['events']
@@ -202,10 +222,7 @@ def test_waiters_take_turns_on_an_extended_store_that_hides_or_replaces_events(e
                 store.queries['events'] = events
             return store
 
-    scene = Extended()
-    with scene.simulation as simulation:
-        simulation.start_cluster(1)
-        scene.operator = simulation.client('operator')
+    with Extended() as scene:
         scene.join_as_earlier_release('dead')
         calls = [scene.ask(label, 1) for label in 'abc']
         for call in calls:
@@ -245,14 +262,6 @@ def test_slow_response_does_not_postpone_the_next_renewal(scene):
 
 
 # The commands of a hand-over.
-
-
-def intercept(client, send):
-    """Route the client's commands through `send(action, apply)`."""
-    execute = client.execute
-    client.execute = lambda action, *rest, **options: send(
-        action, lambda: execute(action, *rest, **options)
-    )
 
 
 @pytest.mark.parametrize(
@@ -443,6 +452,14 @@ def test_holder_notices_within_10_s_that_its_key_was_deleted(scene, ttl, has_suc
     with pytest.raises(LockLost, match="the key of the lock 'x' was deleted"):
         holder.result(10)
     assert scene.keys() == (['@locks/x'] if has_successor else [])
+
+
+def test_holder_stops_at_its_next_renewal_if_its_lease_was_revoked(scene):
+    holder = scene.ask('holder', 100, ttl=3)
+    [lease] = scene.query('leases')['leases']
+    scene.execute('revoke', {'id': lease})
+    with pytest.raises(LockLost):
+        holder.result(1.5)
 
 
 def test_holder_checks_its_key_once_in_10_s_and_not_after_the_release(scene):

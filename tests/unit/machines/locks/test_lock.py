@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import Lock
+from consensual.machines.lock import MAX_EXPIRED_PER_COMMAND
 from consensual.raft import StateMachine
 from consensual.raft.errors import InvalidParameters
 from tests.support.driven import DrivenMachine
@@ -123,6 +124,54 @@ def test_snapshot_with_a_lock_that_never_expires_is_refused() -> None:
     """Such a snapshot is an early one of `KeyValueStore`."""
     with pytest.raises(InvalidParameters, match='invalid snapshot'):
         Lock().restore({'time': 1.0, 'records': {'a': '[1,"x"]'}, 'expiries': {}})
+
+
+@pytest.mark.parametrize(
+    'change',
+    [
+        {'time': None},
+        {'records': {'b': [1, 'x']}},
+        {'expiries': {'b': 'soon'}},
+        {'queues': {'b': []}},
+        {'jobs': {}},
+        {'part of a later release': {}},
+    ],
+    ids=str,
+)
+def test_snapshot_that_cannot_be_understood_is_refused_and_changes_nothing(
+    locks: DrivenMachine, change: dict[str, Any]
+) -> None:
+    locks.acquire(name='a', owner='x', ttl=10)
+    before = locks.machine.snapshot()
+    valid = {'time': 1.0, 'records': {'b': '[1,"x"]'}, 'expiries': {'b': 2.0}}
+    for invalid in valid | change, [*valid.items()]:
+        with pytest.raises(InvalidParameters, match='invalid'):
+            locks.machine.restore(invalid)
+    assert locks.machine.snapshot() == before
+    locks.machine.restore(valid)
+
+
+def test_many_locks_that_expire_together_stay_free_even_if_the_clock_is_turned_back(
+    locks: DrivenMachine,
+) -> None:
+    """One command removes only some of their records. Rounding can turn the clock back."""
+    tokens = {
+        str(number): locks.acquire(name=str(number), owner='x', ttl=10)['token']
+        for number in range(3 * MAX_EXPIRED_PER_COMMAND)
+    }
+    for seconds in 10, -1e-9:
+        locks.wait(seconds)
+        name = max(tokens)
+        assert locks.renew(name=name, token=tokens[name], ttl=10) == {'renewed': False}
+        assert [name for name in tokens if locks.holder(name=name)] == []
+        assert locks.machine.consensual_hooks.overview().locks == []
+        assert locks.machine.snapshot()['records'] == {}
+
+
+def test_late_record_of_an_earlier_run_does_not_make_a_job_due_sooner(locks: DrivenMachine) -> None:
+    assert locks.job(name='a', every=60, elapsed=10) == {'remaining': 50}
+    assert locks.job(name='a', every=60, elapsed=40) == {'remaining': 50}
+    assert locks.job(name='a', every=60, elapsed=5) == {'remaining': 55}
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,269 @@
+"""Whichever commands or queries of a caller go wrong, a lock has one holder and is passed on."""
+
+import asyncio
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+from consensual import InvalidParameters, LockLost, NoLeader, OutcomeUnknown
+from consensual.machines import KeyValueStore, Lock
+from consensual.raft.errors import NotInUse, TooManyWaiting
+from tests.support.objects.clusters import use_protocol
+from tests.unit.handles.locks.scene import LockWithoutLeases, Scene, intercept
+
+pytestmark = pytest.mark.simulated
+
+DELAY = 3.5
+"""Seconds for which a slow call is held up: longer than a short `ttl`, within a call's timeout."""
+
+
+async def refuse(_apply):
+    raise NoLeader('the call was refused')
+
+
+async def lose_response(apply):
+    await apply()
+    raise OutcomeUnknown('the response was lost')
+
+
+async def delay_request(apply):
+    await asyncio.sleep(DELAY)
+    return await apply()
+
+
+async def delay_response(apply):
+    return await asyncio.sleep(DELAY, await apply())
+
+
+class Story:
+    """A holder, then a client whose call with this number has a mishap, and then a third client.
+
+    events: the label of a client each time that its body begins or ends.
+    tokens: those of the bodies.
+    is_disturbed: the client has made that many calls.
+    """
+
+    def __init__(self, scene, number, mishap):
+        self.events, self.tokens = [], []
+        self.is_disturbed = False
+        self._scene, self._name = scene, f'lock {number}'
+        self._clients = {label: scene.simulation.client() for label in ('first', 'own', 'last')}
+        numbers = count()
+
+        def send(_, apply):
+            if next(numbers) != number:
+                return apply()
+            self.is_disturbed = True
+            return mishap(apply)
+
+        for client in self._clients.values():
+            self._let_choose_a_strategy(client)
+        for method in 'execute', 'query':
+            intercept(self._clients['own'], send, method)
+
+    def _let_choose_a_strategy(self, client):
+        async def use_another_lock():
+            async with client.lock('another'):
+                pass
+
+        client.call(use_another_lock()).result()
+
+    def ask(self, label, seconds, ttl):
+        client = self._clients[label]
+
+        async def take_turn():
+            async with client.lock(self._name, ttl=ttl) as token:
+                self.events.append(label)
+                self.tokens.append(token)
+                try:
+                    await asyncio.sleep(seconds)
+                finally:
+                    self.events.append(label)
+
+        call = client.call(take_turn())
+        self._scene.run(0.1)
+        return call
+
+    def end(self):
+        """Check that the bodies did not overlap and had rising tokens, and stop the clients."""
+        assert self.events[::2] == self.events[1::2]
+        assert self.tokens == sorted({*self.tokens})
+        for client in self._clients.values():
+            client.crash()
+
+
+def stories(machine, mishap):
+    """Yield a scene and a story for each call that the disturbed client makes."""
+    with Scene(machine) as scene:
+        for number in range(100):
+            story = Story(scene, number, mishap)
+            yield scene, story
+            story.end()
+            if not story.is_disturbed:
+                break
+    assert 1 < number < 99
+
+
+class LockOfProtocol1(Lock):
+    """Its query `lease` knows no owners, because there are no queues."""
+
+    def __init__(self):
+        super().__init__()
+        find_lease = self.queries['lease']
+
+        def find_lease_by_name(parameters):
+            if 'owner' in parameters:
+                raise InvalidParameters('lease takes {name}')
+            return find_lease(parameters)
+
+        self.queries = {**self.queries, 'lease': find_lease_by_name}
+
+
+@pytest.fixture
+def machine(request, monkeypatch):
+    if request.param is LockOfProtocol1:
+        use_protocol(monkeypatch, 1)
+    return request.param
+
+
+def each_machine(ttl, *other_ttls):
+    """other_ttls: for the store, which gives a waiter a second lease if `ttl` is short or long."""
+    cases = [(each, ttl) for each in (Lock, LockWithoutLeases, LockOfProtocol1, KeyValueStore)]
+    cases += [(KeyValueStore, each) for each in other_ttls]
+    return pytest.mark.parametrize(('machine', 'ttl'), cases, indirect=['machine'])
+
+
+@each_machine(3, 11)
+@pytest.mark.parametrize('mishap', [pytest.param(refuse, marks=pytest.mark.long), lose_response])
+@pytest.mark.more
+def test_one_failed_call_costs_nobody_the_lock_and_delays_nobody(machine, ttl, mishap):
+    for _, story in stories(machine, mishap):
+        story.ask('first', 0.5, ttl)
+        own = story.ask('own', ttl / 2, ttl)
+        story.ask('last', 0, ttl).result(ttl / 2 + 1.2)
+        own.result(ttl / 2 + 1.2)
+        assert len(story.tokens) == 3
+
+
+@each_machine(3, 1)
+@pytest.mark.parametrize('mishap', [delay_request, delay_response])
+@pytest.mark.more
+def test_call_that_takes_longer_than_the_ttl_never_leads_to_two_holders(machine, ttl, mishap):
+    for _, story in stories(machine, mishap):
+        story.ask('first', 0.3, 9)
+        own = story.ask('own', ttl / 2, ttl)
+        story.ask('last', DELAY, 9).result(20)
+        with suppress(LockLost):
+            own.result(20)
+
+
+@each_machine(9, 30)
+@pytest.mark.parametrize('is_contended', [False, True])
+@pytest.mark.more
+def test_caller_that_is_cancelled_during_any_call_leaves_the_lock_free(machine, ttl, is_contended):
+    async def send_late(apply):
+        await asyncio.sleep(0.2)
+        return await apply()
+
+    async def cancel(apply):
+        await asyncio.sleep(0.15)
+        own.cancel()
+        # A request that has been sent is applied, whatever happens to its caller.
+        [result] = await asyncio.shield(asyncio.gather(send_late(apply), return_exceptions=True))
+        return result
+
+    for scene, story in stories(machine, cancel):
+        if is_contended:
+            story.ask('first', 0.3, ttl)
+        own = story.ask('own', 0, ttl)
+        assert scene.simulation.run_until(lambda own=own: own.is_done, 2)
+        scene.run(0.5)
+        story.ask('last', 0, ttl).result(0.5)
+
+
+@each_machine(3, 12)
+@pytest.mark.parametrize('has_renewed', [False, True])
+def test_holder_that_is_cut_off_stops_before_the_next_begins_which_is_soon(
+    machine, ttl, has_renewed
+):
+    """The holder has had to wait, which must not shorten its `ttl` in the cluster."""
+    with Scene(machine) as scene:
+        first = scene.ask('first', ttl / 4)
+        holder = scene.ask('holder', 100, ttl=ttl)
+        first.result()
+        scene.run(ttl / 2 if has_renewed else 0.2)
+        scene.simulation.isolate('holder')
+        scene.ask('next', ttl=3)
+        assert scene.simulation.run_until(lambda: 'next' in scene.turns, ttl + 0.5)
+        assert isinstance(holder.error, LockLost)
+
+
+@each_machine(3)
+def test_caller_gets_the_lock_although_its_first_grant_has_expired_on_the_way(machine, ttl):
+    delays = [7]
+
+    async def delay_the_grant(action, apply):
+        response = await apply()
+        if delays and action in ('request', 'join_queue', 'acquire', 'transaction'):
+            await asyncio.sleep(delays.pop())
+        return response
+
+    with Scene(machine) as scene:
+        intercept(scene.operator, delay_the_grant)
+        scene.ask('caller', client=scene.operator, ttl=ttl).result(8)
+        assert (delays, scene.turns) == ([], ['caller'])
+
+
+@each_machine(3)
+@pytest.mark.parametrize('error', [NoLeader, NotInUse])
+def test_caller_outlasts_refusals_that_come_at_once(machine, ttl, error):
+    """They meet its first attempt and its first renewal. Without pauses, no time would pass."""
+    refusals = count()
+
+    async def refuse_for_a_while(_, apply):
+        if (scene.simulation.now - started_at) % 1.2 < 0.3:
+            assert next(refusals) < 1000
+            raise error('the call was refused')
+        return await apply()
+
+    with Scene(machine) as scene:
+        started_at = scene.simulation.now
+        intercept(scene.operator, refuse_for_a_while)
+        scene.ask('caller', ttl + 0.5, scene.operator, ttl=ttl).result(ttl + 2)
+
+
+def test_caller_with_a_long_timeout_outlasts_an_outage_before_its_first_attempt():
+    with Scene(Lock) as scene:
+        scene.simulation.isolate('operator')
+        call = scene.ask('caller', client=scene.operator, timeout=60)
+        scene.run(8)
+        scene.simulation.heal()
+        call.result()
+
+
+@pytest.mark.parametrize('failures', [1, 2])
+def test_waiter_is_not_stranded_by_a_watch_that_failed_before_it_came(failures):
+    """A slow caller keeps the failed watch in memory. The last caller gets the lock or an error."""
+    delays, errors = [0, 2], [TooManyWaiting('no room')] * failures
+
+    async def delay_second_response(action, apply):
+        seconds = delays.pop(0) if delays and action == 'request' else 0
+        return await asyncio.sleep(seconds, await apply())
+
+    async def fail():
+        yield await asyncio.sleep(0.2)
+        raise errors.pop()
+
+    with Scene(Lock) as scene:
+        client = scene.operator
+        watch = client.watch_query
+        client.watch_query = lambda *call, **options: fail() if errors else watch(*call, **options)
+        intercept(client, delay_second_response)
+        scene.ask('holder', 1)
+        calls = [scene.ask(label, client=client) for label in ('first', 'slow')]
+        scene.run(0.2)
+        calls.append(scene.ask('last', client=client))
+        assert scene.simulation.run_until(lambda: all(call.is_done for call in calls), 3)
+        assert isinstance(calls[0].error, TooManyWaiting)
+        assert ('last' in scene.turns) is (failures == 1)
