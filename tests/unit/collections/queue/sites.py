@@ -4,6 +4,8 @@ import asyncio
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
+import pytest
+
 from consensual import Cluster
 from consensual.collections import Queue
 from consensual.raft import Gauge
@@ -40,3 +42,8 @@ async def worker_of(queue, handler, **options):
         task.cancel()
         with suppress(asyncio.CancelledError):
             await task
+
+
+def more(*values):
+    """Return cases of a test that run only with --more."""
+    return [pytest.param(value, marks=pytest.mark.more) for value in values]

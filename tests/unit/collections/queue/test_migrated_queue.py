@@ -1,5 +1,6 @@
 """`migrate_backup` converts or deletes the jobs of a queue, whatever their state."""
 
+import asyncio
 from dataclasses import dataclass, field
 
 import pytest
@@ -143,3 +144,20 @@ async def test_conversion_that_would_strand_a_job_or_result_is_refused(tmp_path)
         with pytest.raises(ValueError, match=f'state.office.outbox.*{text}'):
             migrate(tmp_path, New(), convert_wrongly)
     assert not (tmp_path / 'new.db').exists()
+
+
+async def test_results_expire_after_a_migration_that_has_dropped_the_last_one_and_its_timer(
+    tmp_path,
+):
+    def drop_results(state, timers):
+        state['mails']['consensual_results']['kept'].clear()
+        timers.pop()
+
+    await store(tmp_path)
+    migrate(tmp_path, Old(), drop_results)
+    async with restored(tmp_path, Old()) as cluster:
+        queue = cluster.state.mails
+        number = await queue.put('', keep=50)
+        await queue.cancel(number)
+        await asyncio.sleep(51)
+        assert (await queue.status(number)).state == 'gone'
