@@ -444,3 +444,34 @@ async def test_repaired_file_can_be_loaded_after_a_failed_load(tmp_path: Path) -
     await check_corrupted(path, 'log entry 7')
     path.write_bytes(content)
     assert await load(path) == STORED
+
+
+async def test_failed_load_does_not_remove_the_files_of_a_later_reader(tmp_path: Path) -> None:
+    path = await make(tmp_path / 'node.db')
+    execute(path, 'DELETE FROM node')
+    with closing(Database(path)) as database:
+        with pytest.raises(StorageCorrupted):
+            database.load()
+        shared_memory = path.with_name('node.db-shm')
+        shared_memory.touch()
+    assert shared_memory.exists()
+
+
+@pytest.mark.parametrize('sql', ['PRAGMA user_version = 0', 'PRAGMA user_version = 99'])
+async def test_file_that_is_refused_for_reading_is_not_kept_open(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sql: str
+) -> None:
+    """The traceback would keep the connection, whose lock stops a node from starting."""
+    path, connections = tmp_path / 'node.db', []
+    execute(path, sql)
+
+    def connect(*arguments: Any, **options: Any) -> sqlite3.Connection:
+        connections.append(sqlite3.Connection(*arguments, **options))
+        return connections[-1]
+
+    monkeypatch.setattr(sqlite3, 'connect', connect)
+    with pytest.raises(StorageFailed):
+        reader.open_read_only(path)
+    (connection,) = connections
+    with pytest.raises(sqlite3.ProgrammingError, match='closed'):
+        connection.execute('SELECT 1')

@@ -11,13 +11,14 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from consensual.raft.errors import StorageCorrupted, StorageFailed
 from consensual.storage import SQLiteStorage
 from consensual.storage.backup import check_writable
-from consensual.storage.sqlite import reader, storage
+from consensual.storage.sqlite import files, reader, storage
 from consensual.storage.sqlite.writer import Database
 from tests.support.sqlite.sqlite_files import (
     FRAME,
@@ -206,3 +207,14 @@ def test_backup_does_not_replace_the_link_to_a_killed_node(link: Path, target: P
     make_files_of_killed_node(target)
     with pytest.raises(StorageFailed, match='may have the only copy'):
         check_writable(link, replace=True)
+
+
+def test_windows_keeps_the_log_beside_the_link_and_needs_no_posix_call(
+    link: Path, target: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """SQLite does not follow the link there, so checks at the target would miss the log."""
+    target.touch()
+    monkeypatch.setattr(files, 'os', SimpleNamespace(name='nt', path=os.path))
+    assert files.wal_of(link) == link.with_name('node.db-wal')
+    files.make_private(link)
+    files.sync_directory(link.parent)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from consensual.raft.errors import StorageCorrupted, StorageFailed
 from consensual.raft.records import STREAMED_SIZE, Snapshot, SnapshotData, Write
-from consensual.storage.sqlite import writer
+from consensual.storage.sqlite import schema, writer
 from consensual.storage.sqlite.reader import Reader
 from consensual.storage.sqlite.writer import Database
 from tests.support.sqlite.sqlite_files import HARD_STATE, SNAPSHOT, wal_of
@@ -134,3 +134,20 @@ def test_load_never_holds_all_of_the_data_in_memory(database: Database) -> None:
     finally:
         tracemalloc.stop()
     assert peak < len(DATA)
+
+
+def test_damaged_chunk_blocks_neither_checkpoints_nor_the_next_owner(
+    database: Database, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The caller may keep the error, and with it the query that found the damage."""
+    snapshot = load_streamed(database)
+    with monkeypatch.context() as patch:  # as if the disk returned other bytes
+        patch.setattr(schema, 'has_valid_checksum', lambda _: False)
+        with pytest.raises(StorageCorrupted) as raised:
+            bytes(snapshot.data)
+    monkeypatch.setattr(writer, 'CHECKPOINT_FRAMES', 1)
+    database.write(Write(2, snapshot=SNAPSHOT))
+    database.checkpoint_if_due()
+    assert database.failure is None, raised.value
+    database.close()
+    assert load(path).snapshot == SNAPSHOT

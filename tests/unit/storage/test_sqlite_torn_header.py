@@ -3,18 +3,22 @@
 By then, a checkpoint has copied all frames of the log into the main file, so nothing is lost.
 """
 
+import sqlite3
 import struct
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from consensual.storage.sqlite import wal, writer
 from consensual.storage.sqlite.writer import Database
-from tests.support.sqlite.sqlite_files import append, count_commands
-from tests.unit.storage.kill_points import Files, Recorder, recorded
+from tests.support.sqlite.sqlite_files import append, count_commands, wal_of
+from tests.unit.storage.conftest import Unsynced
+from tests.unit.storage.kill_points import Files, Recorder, load, recorded
+from tests.unit.storage.killed_files import killed_after
 
 pytestmark = pytest.mark.usefixtures('unsynced')
 
@@ -135,3 +139,18 @@ def test_torn_header_is_restored_on_a_big_endian_host(
     monkeypatch.setattr(wal, 'sys', SimpleNamespace(byteorder='big'))
     wal.restore_header(log, len(page))
     assert log.read_bytes() == header + big_endian_checksum(header) + frame
+
+
+def test_torn_header_is_restored_if_sqlite_has_another_default_page_size(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def connect(*arguments: Any, **options: Any) -> sqlite3.Connection:
+        connection = Unsynced(*arguments, **options)
+        connection.execute('PRAGMA page_size = 1024')
+        return connection
+
+    with monkeypatch.context() as patch:
+        patch.setattr(sqlite3, 'connect', connect)
+        killed = killed_after(tmp_path / 'node.db', 3)
+    wal_of(killed).write_bytes(bytes(16) + wal_of(killed).read_bytes()[16:])
+    assert count_commands(load(killed)) == 3
