@@ -3,6 +3,7 @@
 import asyncio
 import gc
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
@@ -26,15 +27,21 @@ def collect_abandoned_calls() -> Iterator[None]:
     gc.collect()
 
 
-@pytest.mark.parametrize('seconds', [0, 0.5], ids=['choosing a strategy', 'waiting'])
+@pytest.mark.parametrize('seconds', [0.05, 1], ids=['choosing a strategy', 'waiting'])
 def test_waiter_gets_the_lock_although_a_closed_loop_has_left_another_caller_behind(
     loop: BlockableLoop, second_loop: BlockableLoop, seconds: float
 ) -> None:
     """Otherwise it could keep the lock for ever, without knowing that it has got it."""
     cluster = one_node()
+    query = cluster.node.query
+
+    async def query_slowly(*call: Any, **options: Any) -> Any:
+        await asyncio.sleep(0.1)
+        return await query(*call, **options)
 
     async def abandon_a_caller() -> asyncio.Task[float]:
         await cluster.start()
+        vars(cluster.node)['query'] = query_slowly
         await cluster.node.execute('@locks.acquire', {'name': 'x', 'owner': 'other', 'ttl': 3})
         caller = asyncio.create_task(seconds_to_acquire(cluster, ttl=2))
         await asyncio.sleep(seconds)

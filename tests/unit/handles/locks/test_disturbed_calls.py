@@ -218,7 +218,7 @@ def test_caller_gets_the_lock_although_its_first_grant_has_expired_on_the_way(ma
 @each_machine(3)
 @pytest.mark.parametrize('error', [NoLeader, NotInUse])
 def test_caller_outlasts_refusals_that_come_at_once(machine, ttl, error):
-    """They meet its first attempt and its first renewal. Without pauses, no time would pass."""
+    """They meet its first attempt and its first renewal."""
     refusals = count()
 
     async def refuse_for_a_while(_, apply):
@@ -233,6 +233,15 @@ def test_caller_outlasts_refusals_that_come_at_once(machine, ttl, error):
         scene.ask('caller', ttl + 0.5, scene.operator, ttl=ttl).result(ttl + 2)
 
 
+@each_machine(3)
+def test_waiter_gives_up_at_its_timeout(machine, ttl):
+    with Scene(machine) as scene:
+        scene.ask('holder', 100, ttl=ttl)
+        waiter = scene.ask('waiter', timeout=0.3)
+        scene.run(0.5)
+        assert isinstance(waiter.error, TimeoutError)
+
+
 def test_caller_with_a_long_timeout_outlasts_an_outage_before_its_first_attempt():
     with Scene(Lock) as scene:
         scene.simulation.isolate('operator')
@@ -245,11 +254,14 @@ def test_caller_with_a_long_timeout_outlasts_an_outage_before_its_first_attempt(
 @pytest.mark.parametrize('failures', [1, 2])
 def test_waiter_is_not_stranded_by_a_watch_that_failed_before_it_came(failures):
     """A slow caller keeps the failed watch in memory. The last caller gets the lock or an error."""
-    delays, errors = [0, 2], [TooManyWaiting('no room')] * failures
+    requests, errors = count(), [TooManyWaiting('no room')] * failures
 
-    async def delay_second_response(action, apply):
-        seconds = delays.pop(0) if delays and action == 'request' else 0
-        return await asyncio.sleep(seconds, await apply())
+    async def lose_second_response(action, apply):
+        if action == 'request' and next(requests) == 1:
+            await apply()
+            await asyncio.sleep(2)
+            raise OutcomeUnknown('the response was lost')
+        return await apply()
 
     async def fail():
         yield await asyncio.sleep(0.2)
@@ -259,7 +271,7 @@ def test_waiter_is_not_stranded_by_a_watch_that_failed_before_it_came(failures):
         client = scene.operator
         watch = client.watch_query
         client.watch_query = lambda *call, **options: fail() if errors else watch(*call, **options)
-        intercept(client, delay_second_response)
+        intercept(client, lose_second_response)
         scene.ask('holder', 1)
         calls = [scene.ask(label, client=client) for label in ('first', 'slow')]
         scene.run(0.2)

@@ -57,6 +57,18 @@ async def test_waiting_callers_write_only_renewals_and_share_one_watch(
         assert max(await asyncio.gather(*waiting)) < 21.5  # nobody polls
 
 
+async def test_watch_ends_when_its_last_waiter_has_got_the_lock() -> None:
+    """Otherwise the node would reach its limit on watches, and nobody could wait any more."""
+    async with one_node() as a:
+        async with a.lock('x'):
+            waiting = asyncio.create_task(seconds_to_acquire(a))
+            await asyncio.sleep(0.5)
+            assert a.node.client_sessions.watch_count == 1
+        await waiting
+        await asyncio.sleep(0.5)
+        assert a.node.client_sessions.watch_count == 0
+
+
 async def test_one_command_renews_all_locks_and_leases_of_a_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -188,7 +188,7 @@ def deploy(simulation, deployments):
 @pytest.mark.parametrize('simulation', [KeyValueStore, Lock, LockWithoutLeases], indirect=True)
 def test_next_holder_counts_from_the_latest_of_several_runs(simulation, caplog):
     """In the last deployment, each run takes longer than the period."""
-    gaps = deploy(simulation, [(20, 5), (4, 6), (4, 4), (0.5, 2.5)])
+    gaps = deploy(simulation, [(20, 5), (4, 2), (4, 4), (4, 4), (0.5, 2.5)])
     assert gaps == [5, 4, 4, 2, 1, 1]
     assert [each for each in caplog.records if each.levelno >= logging.WARNING] == []
 
@@ -235,17 +235,30 @@ def test_job_that_asks_to_exit_while_it_loses_its_lock_ends_the_call(simulation)
     call.result(3)
 
 
-def test_blocking_job_goes_on_after_its_cluster_was_restarted(monkeypatch):
-    monkeypatch.setattr(jobs, 'FIRST_PAUSE', 0.01)
-    tokens = []
+@pytest.mark.parametrize('is_before_run', [False, True])
+def test_blocking_job_goes_on_after_its_cluster_was_restarted(is_before_run, monkeypatch):
+    """A signal handler can restart it during a run, or just before one begins."""
+    tokens, begin_run = [], jobs.JobPlan.begin_run
+
+    def restart_once(token):
+        if not tokens:
+            tokens.append(token)
+            cluster.stop()
+            cluster.start()
+
+    def restart_and_begin(plan, token):
+        restart_once(token)
+        return begin_run(plan, token)
 
     def job(token):
-        tokens.append(token)
-        if len(tokens) > 1:
+        if tokens:
+            tokens.append(token)
             raise SystemExit
-        cluster.stop()
-        cluster.start()
+        restart_once(token)
 
+    monkeypatch.setattr(jobs, 'FIRST_PAUSE', 0.01)
+    if is_before_run:
+        monkeypatch.setattr(jobs.JobPlan, 'begin_run', restart_and_begin)
     with blocking_node() as cluster, pytest.raises(SystemExit):
         cluster.run_exclusively('job', job, every=0.01, ttl=0.5)
     assert tokens[1] > tokens[0]

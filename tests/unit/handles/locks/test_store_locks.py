@@ -1,6 +1,7 @@
 """How clients wait for a lock on the key-value store. `simulation/resuming` has the faults."""
 
 import asyncio
+import json
 from collections import Counter
 from functools import wraps
 from hashlib import sha256
@@ -110,10 +111,11 @@ def test_slow_waiter_keeps_its_turn_while_its_place_lasts(scene):
     scene.ask('holder', 2)
     scene.ask('slow')
     scene.ask('impatient', timeout=1)
-    last = scene.ask('last')
+    scene.ask('next')
     scene.simulation.clients['slow'].pause(6)
-    last.result(7)
-    assert scene.turns == ['holder', 'slow', 'last']
+    scene.run(2)
+    scene.ask('last').result(5)  # it finds the lock free
+    assert scene.turns == ['holder', 'slow', 'next', 'last']
 
 
 @pytest.mark.parametrize('shares_client', [False, True])
@@ -436,6 +438,20 @@ def test_task_that_has_lost_its_place_does_not_block_the_next_task_of_its_client
     scene.execute('delete', {'key': place})
     first.result(2)
     assert scene.turns == ['holder', 'second', 'first']
+
+
+def test_only_what_locks_write_is_taken_for_a_record_of_a_lock(scene):
+    """An import skips such records, so a user's key must not be mistaken for one."""
+    for label in 'ab':
+        scene.ask(label, 1)
+    items = scene.query('range', {'prefix': ''})['items']
+    assert len(items) == 2
+    for item in items:
+        key, value = item['key'], json.dumps(item['value'])
+        assert key_value.is_lock_record(key, value)
+        assert not key_value.is_lock_record(key, '"of a user"')
+        assert not key_value.is_lock_record(f'copy/{key}', value)
+    assert not key_value.is_lock_record(f'{QUEUE}of a user', 'null')
 
 
 # Deleted keys.

@@ -4,6 +4,7 @@ A machine can combine `Lock` with a store. Two clients that chose differently th
 same lock at once, so the choice must stay that of earlier releases.
 """
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -12,7 +13,7 @@ import pytest
 
 from consensual import InvalidParameters
 from consensual.machines import KeyValueStore, Lock
-from consensual.raft.errors import NotInUse, UnknownAction
+from consensual.raft.errors import ConsensualError, NotInUse, UnknownAction
 from consensual.raft.handlers import handler_of
 from tests.support.objects.clusters import use_protocol
 from tests.unit.handles.locks.scene import Scene, intercept
@@ -108,6 +109,22 @@ def test_client_chooses_again_after_an_upgrade_as_a_new_client_would(kinds, earl
         scene.node.spawn('upgrade', scene.node.node.operations.upgrade()).result()
         scene.ask('after', client=scene.operator).result()
     assert ways == [earlier, 'lease']
+
+
+def test_client_chooses_again_in_a_cluster_that_has_replaced_its_own():
+    kinds = [KeyValueStore]
+    with Scene(lambda: Combined(*kinds), heartbeat=1) as scene:
+        client = scene.operator
+        ways = record_ways(client)
+        scene.ask('before', client=client).result()
+        kinds[:] = BOTH
+        scene.node.restart(with_disk=False)
+        assert scene.node.solo().result() is None
+        for _ in range(5):  # the client moves once it has given up its own cluster
+            with suppress(ConsensualError):
+                client.call(client.status()).result()
+        scene.ask('after', client=client).result()
+    assert ways == ['store', 'lease']
 
 
 def test_outdated_version_of_a_node_that_has_just_started_does_not_decide(monkeypatch):
