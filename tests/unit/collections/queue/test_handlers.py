@@ -1,15 +1,25 @@
 """What a worker makes of unusual handlers, results and exceptions."""
 
 import asyncio
+import pickle
+from math import inf
 
 import pytest
 
 from consensual import QuotaExceeded
-from consensual.collections import JobStatus, Queue, Retry, RetryJob, current_delivery
+from consensual.collections import (
+    FailJob,
+    JobStatus,
+    PostponeJob,
+    Queue,
+    Retry,
+    RetryJob,
+    current_delivery,
+)
 from consensual.collections.queue.worker.threads import ThreadPool
 from tests.support.objects.clusters import LIMIT
 from tests.support.objects.shelf import in_virtual_time
-from tests.support.objects.workers import echo, one_node, working
+from tests.support.objects.workers import Audited, echo, one_node, working
 
 
 @in_virtual_time
@@ -55,12 +65,13 @@ async def test_invalid_policy_is_refused_before_it_can_cost_an_attempt():
         assert await queue.status(number) == JobStatus('ready')
 
 
+@pytest.mark.parametrize('cls', [Queue[int], Audited])
 @in_virtual_time
-async def test_result_that_nobody_keeps_need_not_be_json():
+async def test_result_that_nobody_keeps_need_not_be_json(cls):
     async def handle(_):
         return object()
 
-    async with one_node(queue := Queue[int]()), working(queue, handle):
+    async with one_node(queue := cls()), working(queue, handle):
         assert await queue.wait(await queue.put(1)) == JobStatus('gone')
 
 
@@ -92,6 +103,25 @@ async def test_attempt_is_refunded_only_if_the_quota_is_its_only_cause(cause, at
         await asyncio.sleep(0.5)
         status = await queue.status(number)
     assert (status.state, status.attempts) == ('delayed', attempts)
+
+
+@in_virtual_time
+async def test_handler_can_give_up_because_of_the_quota():
+    async def handle(_):
+        raise FailJob from QuotaExceeded('no room')
+
+    async with one_node(queue := Queue[int]()), working(queue, handle):
+        assert (await queue.wait(await queue.put(1), timeout=1)).state == 'failed'
+
+
+def test_retry_after_an_endless_delay_is_refused():
+    with pytest.raises(ValueError, match='invalid delay'):
+        RetryJob(inf)
+
+
+@pytest.mark.parametrize('cls', [RetryJob, PostponeJob])
+def test_delay_that_was_passed_by_name_can_come_from_another_process(cls):
+    assert pickle.loads(pickle.dumps(cls(delay=3))).delay == 3  # noqa: S301
 
 
 @pytest.mark.asyncio
