@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,18 +14,14 @@ from tests.support.blockable_loop import second_loop as second_loop  # noqa: PLC
 from tests.support.objects.clusters import one_node
 from tests.unit.handles.locks.lock_costs import seconds_to_acquire
 
-pytestmark = [
-    pytest.mark.filterwarnings('ignore::ResourceWarning'),
-    # An abandoned call cannot clean up without its loop.
-    pytest.mark.filterwarnings('ignore::pytest.PytestUnraisableExceptionWarning'),
-]
-
 
 @pytest.fixture(autouse=True)
-def collect_abandoned_calls() -> Iterator[None]:
-    """Otherwise their errors would be reported in a later test."""
+def drop_abandoned_calls(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """They cannot clean up without their loop, and their errors would fail a later test."""
+    monkeypatch.setattr(sys, 'unraisablehook', lambda _: None)
     yield
-    gc.collect()
+    for _ in range(3):  # their cleanup leaves further garbage
+        gc.collect()
 
 
 @pytest.mark.parametrize('seconds', [0.05, 1], ids=['choosing a strategy', 'waiting'])

@@ -138,11 +138,14 @@ def each_machine(ttl, *other_ttls):
 @pytest.mark.parametrize('mishap', [pytest.param(refuse, marks=pytest.mark.long), lose_response])
 @pytest.mark.more
 def test_one_failed_call_costs_nobody_the_lock_and_delays_nobody(machine, ttl, mishap):
+    limit = ttl / 2 + 1.2
+    if machine is LockOfProtocol1 and mishap is refuse:
+        limit += ttl  # a release by token is not safe to repeat, so the lock has to expire
     for _, story in stories(machine, mishap):
         story.ask('first', 0.5, ttl)
         own = story.ask('own', ttl / 2, ttl)
-        story.ask('last', 0, ttl).result(ttl / 2 + 1.2)
-        own.result(ttl / 2 + 1.2)
+        story.ask('last', 0, ttl).result(limit)
+        own.result(limit)
         assert len(story.tokens) == 3
 
 
@@ -213,6 +216,12 @@ def test_caller_gets_the_lock_although_its_first_grant_has_expired_on_the_way(ma
         intercept(scene.operator, delay_the_grant)
         scene.ask('caller', client=scene.operator, ttl=ttl).result(8)
         assert (delays, scene.turns) == ([], ['caller'])
+
+
+def test_caller_with_a_long_ttl_gets_the_lock_although_each_attempt_is_slow():
+    with Scene(KeyValueStore) as scene:
+        intercept(scene.operator, lambda _, apply: delay_response(apply))
+        scene.ask('caller', client=scene.operator, ttl=60).result(20)
 
 
 @each_machine(3)

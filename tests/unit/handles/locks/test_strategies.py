@@ -28,16 +28,19 @@ class Combined:
     """A user's machine with the handlers of its parts.
 
     wrapped: the commands whose functions the user has wrapped.
+    removed: the commands that the user has removed.
     queries: those of the user. None hides a query of a part.
     """
 
-    def __init__(self, *kinds, wrapped=(), **queries):
+    def __init__(self, *kinds, wrapped=(), removed=(), **queries):
         self._parts = [kind() for kind in kinds]
         self.processors, self.queries = {}, {}
         for part in self._parts:
             self.processors |= part.processors
             self.queries |= part.queries
         self.queries = {name: it for name, it in (self.queries | queries).items() if it}
+        for name in removed:
+            del self.processors[name]
         for name in wrapped:
             handler = handler_of(self.processors[name])
             self.processors[name] = replace(handler, function=wrap(handler.function))
@@ -84,6 +87,7 @@ BOTH = Lock, KeyValueStore
         (3, [Lock], {'grant': None}, 'owner'),
         (3, [Lock], {'grant': None, 'read': lambda _: {'revision': 1}}, 'owner'),
         (3, [Lock], {'grant': None, 'read': lambda _: ['a book']}, 'owner'),
+        (3, [Lock], {'removed': ['job']}, 'owner'),
         (3, [Lock], {'wrapped': ['wake']}, 'lease'),
         (3, [Lock], {'wrapped': ['release']}, 'owner'),
         (3, [Lock], {'wrapped': ['release', 'request']}, 'lease'),
@@ -95,6 +99,14 @@ def test_every_client_makes_the_same_choice(protocol, kinds, options, way, monke
         ways = record_ways(scene.operator)
         scene.ask('caller', client=scene.operator).result()
     assert ways == [way]
+
+
+def test_commands_alone_do_not_make_a_machine_a_lock():
+    """A user's machine may have commands with the same names, which do something else."""
+    with Scene(partial(Combined, Lock, holder=find_room, grant=None)) as scene:
+        with pytest.raises(UnknownAction):
+            scene.ask('caller').result()
+        assert scene.turns == []
 
 
 @pytest.mark.parametrize(('kinds', 'earlier'), [(BOTH, 'store'), ([Lock], 'owner')])
