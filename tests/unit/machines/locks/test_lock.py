@@ -168,9 +168,14 @@ def test_many_locks_that_expire_together_stay_free_even_if_the_clock_is_turned_b
         assert locks.machine.snapshot()['records'] == {}
 
 
-def test_late_record_of_an_earlier_run_does_not_make_a_job_due_sooner(locks: DrivenMachine) -> None:
+def test_repeated_or_late_record_of_a_run_leaves_the_schedule_unchanged(
+    locks: DrivenMachine,
+) -> None:
     assert locks.job(name='a', every=60, elapsed=10) == {'remaining': 50}
-    assert locks.job(name='a', every=60, elapsed=40) == {'remaining': 50}
+    before = locks.machine.snapshot()
+    for elapsed in 10, 40:  # the same run, and an earlier one
+        assert locks.job(name='a', every=60, elapsed=elapsed) == {'remaining': 50}
+    assert locks.machine.snapshot() == before
     assert locks.job(name='a', every=60, elapsed=5) == {'remaining': 55}
 
 
