@@ -187,7 +187,7 @@ class SQLiteStorage:
             if self._writer is writer:  # after a `close`, a later `load` may have its own writer
                 self._writer = None
                 self._previous_writer = writer
-                writer.shut_down()
+            writer.shut_down()
             raise
         return stored
 
@@ -303,7 +303,7 @@ class _Writer:
         self.thread.start()
 
     def shut_down(self) -> None:
-        """Make the thread close the file and end, once all queued jobs are done."""
+        """Make the thread close the file and end, once all queued jobs are done. Idempotent."""
         # Calling the finalizer would not be enough: it does nothing in an exit handler.
         self._finalizer.detach()
         self._writers_of_loop.discard(self)
