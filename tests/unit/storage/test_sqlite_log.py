@@ -86,6 +86,23 @@ def test_entries_from_any_index_on_can_be_replaced(
         assert load(write_all(path, writes[-1:])) == model_of(writes)
 
 
+def test_entries_can_be_replaced_in_an_oversized_row_of_an_earlier_release(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Releases up to 0.6 counted characters instead of bytes, so a rewrite splits such a row.
+
+    None of the new rows may consist of dropped entries, or the next load would refuse the file.
+    """
+    text = '\N{GRINNING FACE}' * (schema.LOG_ROW_BYTES // 13)
+    entry = Entry(1, 1.0, Command(1, 1, 1, 'act', f'"{text}"'))
+    writes = [Write(1, HARD_STATE, 1, [entry] * 10), compaction(7), Write(5, None, 9, [NEW])]
+    with monkeypatch.context() as patch:
+        patch.setattr(schema, 'payload_size', lambda payload: len(payload.parameters))
+        path = write_all(tmp_path / 'node.db', writes[:1])
+    assert rows_of(path) == [(10, 10)]
+    assert load(write_all(path, writes[1:])) == model_of(writes)
+
+
 @pytest.mark.more
 def test_kill_at_any_moment_leaves_the_log_before_or_after_a_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
