@@ -78,3 +78,17 @@ async def test_cancelled_job_ends_and_frees_its_lock(protocol, monkeypatch, capl
                 break
     assert 2 < turns < MAX_TURNS - 1
     assert [each for each in caplog.records if each.name == 'asyncio'] == []
+
+
+@on_blockable_loop
+async def test_cancellation_is_not_lost_if_the_job_has_just_returned():
+    """Otherwise a caller that runs jobs in a loop would never stop."""
+    async with one_node() as cluster:
+        for turns in range(MAX_TURNS):
+            task = asyncio.create_task(run_job(cluster, lambda _: asyncio.sleep(0)))
+            await pass_turns(turns)
+            if not task.cancel():
+                break
+            await asyncio.wait([task], timeout=0.5)
+            assert task.cancelled()
+    assert 2 < turns < MAX_TURNS - 1
