@@ -8,7 +8,8 @@ from consensual.collections import JobStatus, Queue
 from consensual.raft import Gauge
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import use_protocol
-from tests.support.objects.migrating import back_up, migrate, start
+from tests.support.objects.job_steps import keep_result
+from tests.support.objects.migrating import back_up, migrate, restored, start
 from tests.support.waiting import until
 
 pytestmark = in_virtual_time
@@ -41,3 +42,25 @@ async def test_migration_must_keep_the_timer_of_a_result_of_protocol_4(tmp_path,
     with pytest.raises(ValueError, match='job 1 would never expire'):
         migrate(tmp_path, Queue[int](), lambda _, timers: timers.clear())
     migrate(tmp_path, Queue[int]())
+
+
+@pytest.mark.parametrize(
+    ('protocol', 'store'), [(4, 'consensual_ledger'), (9, 'consensual_results')]
+)
+async def test_result_that_a_migration_has_shortened_frees_its_part_of_the_quota(
+    protocol, store, tmp_path, monkeypatch
+):
+    def shorten(state, _):
+        state[store]['kept']['1']['status']['result'] = 'x'
+
+    with monkeypatch.context() as patch:
+        use_protocol(patch, protocol)
+        async with start(Queue[str]()) as cluster:
+            await keep_result(cluster.state, 20_000)
+            await back_up(cluster, tmp_path)
+    migrate(tmp_path, Queue[str](), shorten)
+    async with restored(tmp_path, Queue[str](), quota=10_000) as cluster:
+        await until(lambda: Gauge('quota_bytes', 10_000) in cluster.node.inspect())
+        for _ in range(3):
+            await cluster.state.put('x' * 2000)
+        assert (await cluster.state.status(1)).result == 'x'

@@ -1,6 +1,7 @@
 """`Queue.list_jobs` returns each job once, in pages of a bounded size."""
 
 import tracemalloc
+from dataclasses import dataclass, field
 from random import Random
 
 import pytest
@@ -70,6 +71,18 @@ async def test_items_that_the_application_has_changed_count_with_their_present_s
             await cluster.state.put(item)
         await cluster.state.grow()
         assert await read_ids(cluster.state) == [[1], [2]]
+
+
+@dataclass
+class Letter:
+    text: str = field(repr=False)
+
+
+@in_virtual_time
+async def test_items_count_with_the_fields_that_their_repr_hides():
+    async with one_node(Queue[Letter]()) as cluster:
+        await cluster.state.put_many([Letter('x' * (PAGE_SIZE // 2))] * 3)
+        assert await read_ids(cluster.state) == [[1, 2], [3]]
 
 
 def test_no_limit_makes_a_page_longer_than_the_maximum():

@@ -8,6 +8,8 @@ from consensual import command
 from consensual.collections import JobStatus, Queue
 from consensual.testing import Simulation
 from tests.support.objects.job_steps import keep_result
+from tests.support.objects.shelf import in_virtual_time
+from tests.support.objects.workers import one_node
 
 FIELDS = (
     *('max_size', 'max_attempts', 'retry_delay', 'jobs', 'ready', 'delayed', 'taken', 'failed'),
@@ -57,3 +59,12 @@ def test_restored_node_counts_the_same_size_as_the_others():
         other.call(other.machine.put('')).result()
         simulation.run(2)
         assert restored.machine.snapshot() == other.machine.snapshot()
+
+
+@in_virtual_time
+async def test_large_results_are_sent_in_pages_although_the_quota_does_not_measure_them():
+    """A `Client` refuses a reply that is too large, so `wait` would fail."""
+    async with one_node(Mails()) as cluster:
+        numbers = [await keep_result(cluster.state, 600_000) for _ in range(3)]
+        ends, has_more = await cluster.state.consensual_ends(numbers)
+    assert ([*ends], has_more) == (numbers[:2], True)
