@@ -6,6 +6,7 @@ import os
 import sys
 from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -179,3 +180,45 @@ async def test_state_passes_through_a_wrapper_around_unbuffered_output(tmp_path)
         ):
             assert await consensual('state', '--node', node.url) == 0
     assert tee.text == path.read_text() != ''
+
+
+@pytest.mark.parametrize('command', ['kv export', 'state'])
+async def test_output_passes_through_a_layer_below_the_text_stream(command, tmp_path):
+    class Compressor(io.RawIOBase):  # such a layer may tell the descriptor of its own output
+        data = b''
+
+        def writable(self):
+            return True
+
+        def write(self, data):
+            self.data += bytes(data)
+            return len(data)
+
+        def fileno(self):
+            return descriptor
+
+    path, layer = tmp_path / 'output', Compressor()
+    async with cluster_served(1) as (node,):
+        await node.execute('put', {'key': 'precious', 'value': 1})
+        with (
+            healthy(path) as descriptor,
+            io.TextIOWrapper(layer, 'utf-8') as stream,
+            redirect_stdout(stream),
+        ):
+            assert await consensual(*command.split(), '--node', node.url) == 0
+    assert (b'precious' in layer.data, path.read_bytes()) == (True, b'')
+
+
+async def test_backup_needs_no_buffer_of_standard_output(tmp_path):
+    path = tmp_path / 'backup.db'
+    async with cluster_served(1) as (node,):
+        with healthy(path) as descriptor:
+            stream = SimpleNamespace(
+                encoding='utf-8',
+                fileno=lambda: descriptor,
+                isatty=lambda: False,
+                flush=lambda: None,
+            )
+            with redirect_stdout(stream):
+                assert await consensual('backup', '-', '--node', node.url) == 0
+    assert await consensual('storage', 'verify', path) == 0
