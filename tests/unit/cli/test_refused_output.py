@@ -107,6 +107,7 @@ async def run_into(output, line, *, is_buffered=True):
         buffer = io.BufferedWriter(raw) if is_buffered else raw  # as with PYTHONUNBUFFERED
         stream = io.TextIOWrapper(buffer, 'utf-8', write_through=not is_buffered)
         stack.enter_context(redirect_stdout(stack.enter_context(stream)))
+        stack.enter_context(pytest.MonkeyPatch.context()).setattr(sys, '__stdout__', stream)
         return await consensual(*line.split())
 
 
@@ -142,6 +143,29 @@ async def test_applied_change_succeeds_although_its_output_is_refused_at_close(t
         assert await run_into(output, f'kv put a 1 --node {node.url}') == 0
 
 
+async def test_file_of_the_caller_of_main_is_not_closed(tmp_path):
+    """Closing any descriptor of a file would release the caller's POSIX locks on it."""
+    async with cluster_served(1) as (node,):
+        with (
+            failing('close', errno.EDQUOT, tmp_path / 'output') as descriptor,
+            io.TextIOWrapper(io.FileIO(descriptor, 'w', closefd=False), 'utf-8') as stream,
+            redirect_stdout(stream),
+        ):
+            assert await consensual('state', '--node', node.url) == 0
+
+
+async def test_time_limit_in_a_patched_write_reaches_the_caller_of_main(tmp_path, monkeypatch):
+    def expire(_):
+        raise TimeoutError('time limit')
+
+    async with cluster_served(1) as (node,):
+        with io.TextIOWrapper(io.FileIO(tmp_path / 'output', 'w'), 'utf-8') as stream:
+            stream.write = expire
+            monkeypatch.setattr(sys, '__stdout__', stream)
+            with redirect_stdout(stream), pytest.raises(TimeoutError, match='time limit'):
+                await consensual('state', '--node', node.url)
+
+
 async def test_state_can_be_captured_as_text():
     async with cluster_served(1) as (node,):
         await node.execute('put', {'key': 'precious', 'value': 1})
@@ -150,10 +174,11 @@ async def test_state_can_be_captured_as_text():
     assert 'precious' in output.getvalue()
 
 
-async def test_state_can_be_captured_by_a_stream_with_a_negative_descriptor():
+@pytest.mark.parametrize('descriptor', [-1, None])
+async def test_state_can_be_captured_by_a_stream_without_a_descriptor(descriptor):
     class Capture(io.StringIO):
         def fileno(self):
-            return -1
+            return descriptor
 
     async with cluster_served(1) as (node,):
         with redirect_stdout(Capture()) as output:
