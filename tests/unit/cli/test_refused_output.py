@@ -176,6 +176,9 @@ async def test_state_can_be_captured_as_text():
 
 @pytest.mark.parametrize('descriptor', [-1, None])
 async def test_state_can_be_captured_by_a_stream_without_a_descriptor(descriptor):
+    if descriptor is None and sys.version_info >= (3, 14):
+        pytest.skip('argparse itself can fail on such a stream, when it asks for colours')
+
     class Capture(io.StringIO):
         def fileno(self):
             return descriptor
