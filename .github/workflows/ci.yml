@@ -43,7 +43,7 @@ jobs:
           PYTHON: python
       - run: python .ci/oldest.py
         if: matrix.python == '3.11'
-  free-threaded:
+  other-builds:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
@@ -51,7 +51,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
-      - run: python3 .ci/platforms.py --no-skip free-threaded
+      - run: python3 .ci/platforms.py --no-skip oldest-python free-threaded
   django:
     runs-on: ubuntu-latest
     timeout-minutes: 20

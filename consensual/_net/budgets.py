@@ -7,12 +7,12 @@ limited separately, in `route_limits`.
 """
 
 from asyncio import Event, get_running_loop
-from asyncio import timeout as time_limit
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Self
 
 from consensual._host.logs import describe_size
+from consensual._host.timeouts import timeout as time_limit
 from consensual._net.refusals import Refusals
 from consensual.raft.errors import Overloaded
 

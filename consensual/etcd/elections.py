@@ -9,12 +9,12 @@ etcd's client libraries use the same keys, so their locks and this module's excl
 """
 
 from asyncio import CancelledError, Future, Task, create_task, get_running_loop, shield, wait
-from asyncio import timeout as time_limit
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
 from consensual import raft
+from consensual._host.timeouts import timeout as time_limit
 from consensual.etcd import responses
 from consensual.etcd.errors import UNKNOWN, EtcdError
 from consensual.etcd.requests import characters, integer, message_reader

@@ -1,11 +1,11 @@
 """Lets the REST requests in progress finish before a node shuts down, and rejects new ones."""
 
 from asyncio import Event
-from asyncio import timeout as time_limit
 from contextlib import suppress
 
 from aiohttp import web
 
+from consensual._host.timeouts import timeout as time_limit
 from consensual._net.messages import Handler, error_response
 from consensual.raft.errors import NodeStopped
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
+from consensual._host import timeouts
 from consensual._host.logs import SafeLogger
 from consensual._host.memory_plan import MemoryPlan
 from consensual.raft.errors import ConsensualError
@@ -80,7 +81,7 @@ class QuotaKeeper:
                     SafeLogger(self._node.logger).debug('the quota is not set yet: %s', error)
                     pause = RETRY_DELAY
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(pause):
+                    async with timeouts.timeout(pause):
                         await has_changed.wait()
 
     async def _update(self) -> None:

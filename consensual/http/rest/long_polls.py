@@ -1,12 +1,12 @@
 """Interrupts REST long polls for key changes, so that they do not delay a shutdown."""
 
 from asyncio import Timeout, get_running_loop
-from asyncio import timeout as time_limit
 from collections.abc import Awaitable
 from typing import Any
 
 from aiohttp import web
 
+from consensual._host.timeouts import timeout as time_limit
 from consensual.raft.errors import NodeStopped
 
 

@@ -9,12 +9,13 @@ messages in a row have failed, and the second was such a ping. It cannot know ho
 will last, so even a brief one ends the wait.
 """
 
-from asyncio import Event, Future, timeout
+from asyncio import Event, Future
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from consensual._host.timeouts import timeout
 from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import GetReport, Reply, Request
 from consensual.raft.core.quorum import has_quorum

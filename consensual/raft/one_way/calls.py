@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 from yarl import URL
 
+from consensual._host import timeouts
 from consensual._host.logs import escape, shorten
 from consensual._host.randomness import token_hex
 from consensual.raft.errors import InvalidAddress, InvalidMessage, ReceiverUnavailable
@@ -218,7 +219,7 @@ class Calls:
             answer = await self._answer(request)
             # A reply may be lost. If `write` has failed, the link has logged why.
             with suppress(ReceiverUnavailable, InvalidMessage, TimeoutError):
-                async with asyncio.timeout(REPLY_TIMEOUT):
+                async with timeouts.timeout(REPLY_TIMEOUT):
                     await self._send(url, answer)
         finally:
             self._requests_size -= size
