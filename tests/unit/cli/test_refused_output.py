@@ -166,27 +166,40 @@ async def test_time_limit_in_a_patched_write_reaches_the_caller_of_main(tmp_path
                 await consensual('state', '--node', node.url)
 
 
-async def test_state_can_be_captured_as_text():
+class NegativeDescriptor(io.StringIO):
+    def fileno(self):
+        return -1
+
+
+class NoneAsDescriptor(io.StringIO):
+    def fileno(self):
+        return None
+
+
+def without_fileno():
+    text = io.StringIO()
+    return SimpleNamespace(
+        encoding='utf-8', write=text.write, flush=text.flush, getvalue=text.getvalue
+    )
+
+
+@pytest.mark.parametrize('names', ['stdout', 'stdout __stdout__'])
+@pytest.mark.parametrize(
+    'make_stream', [io.StringIO, NegativeDescriptor, NoneAsDescriptor, without_fileno]
+)
+async def test_state_can_be_captured_by_a_stream_without_a_descriptor(make_stream, names):
+    """A host that embeds Python may also replace `sys.__stdout__`."""
+    argparse_asks = '__stdout__' in names or sys.version_info >= (3, 14)  # for width or colours
+    if make_stream is NoneAsDescriptor and argparse_asks:
+        pytest.skip('argparse itself can fail on such a stream')
+    output = make_stream()
     async with cluster_served(1) as (node,):
         await node.execute('put', {'key': 'precious', 'value': 1})
-        with redirect_stdout(io.StringIO()) as output:
+        with pytest.MonkeyPatch.context() as patch:
+            for name in names.split():
+                patch.setattr(sys, name, output)
             assert await consensual('state', '--node', node.url) == 0
     assert 'precious' in output.getvalue()
-
-
-@pytest.mark.parametrize('descriptor', [-1, None])
-async def test_state_can_be_captured_by_a_stream_without_a_descriptor(descriptor):
-    if descriptor is None and sys.version_info >= (3, 14):
-        pytest.skip('argparse itself can fail on such a stream, when it asks for colours')
-
-    class Capture(io.StringIO):
-        def fileno(self):
-            return descriptor
-
-    async with cluster_served(1) as (node,):
-        with redirect_stdout(Capture()) as output:
-            assert await consensual('state', '--node', node.url) == 0
-    assert output.getvalue()
 
 
 async def test_state_passes_through_a_wrapper_around_unbuffered_output(tmp_path):
