@@ -21,7 +21,10 @@ else:
             await super().__aenter__()
             task = current_task()
             assert task is not None  # noqa: S101 - `Timeout` has checked that
-            self._owner, self._earlier_cancellations = task, task.cancelling()
+            # A cancellation that the task has not seen yet, such as Ctrl-C, is meant for the block.
+            # Only this private attribute tells of it.
+            is_pending = getattr(task, '_must_cancel', False)
+            self._owner, self._earlier_cancellations = task, task.cancelling() - int(is_pending)
             return self
 
         async def __aexit__(

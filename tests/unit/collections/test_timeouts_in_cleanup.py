@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import sys
 from dataclasses import dataclass, field
 
 import pytest
@@ -78,6 +79,22 @@ async def test_second_cancellation_ends_a_call_in_cleanup(delay):
         task = await start_in_cleanup(CALLS['barrier'](cluster, office))
 
         asyncio.get_running_loop().call_later(delay, task.cancel)
+        await asyncio.wait([task])
+
+        assert task.cancelled()
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 11, 3), reason='asyncio itself loses that cancellation')
+async def test_cancellation_just_before_a_call_is_not_taken_for_its_timeout():
+    """Under `asyncio.run`, Ctrl-C cancels the main task like this, while it runs."""
+
+    async def poll():
+        asyncio.current_task().cancel()
+        await office.meeting.wait(timeout=0)
+
+    office = Office()
+    async with serving(office):
+        task = asyncio.create_task(poll())
         await asyncio.wait([task])
 
         assert task.cancelled()
