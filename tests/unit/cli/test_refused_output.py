@@ -202,6 +202,23 @@ async def test_state_can_be_captured_by_a_stream_without_a_descriptor(make_strea
     assert 'precious' in output.getvalue()
 
 
+@pytest.mark.parametrize('settings', [{'encoding': 'utf-16'}, {'newline': '\r\n'}], ids=str)
+async def test_unbuffered_output_keeps_its_settings(settings, tmp_path, monkeypatch):
+    async def report(name, buffering):
+        path = tmp_path / name
+        with io.TextIOWrapper(path.open('wb', buffering), 'utf-8') as stream:
+            stream.reconfigure(**settings)
+            monkeypatch.setattr(sys, '__stdout__', stream)
+            with redirect_stdout(stream):
+                assert await consensual('state', '--backup', tmp_path / 'backup.db') == 0
+            stream.write('end\n')
+        return path.read_bytes()
+
+    async with cluster_served(1) as (node,):
+        write_backup(tmp_path / 'backup.db', await node.operations.back_up())
+    assert await report('unbuffered', 0) == await report('buffered', -1)
+
+
 async def test_state_passes_through_a_wrapper_around_unbuffered_output(tmp_path):
     class Tee:
         text = ''
