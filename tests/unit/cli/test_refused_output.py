@@ -154,6 +154,23 @@ async def test_file_of_the_caller_of_main_is_not_closed(tmp_path):
             assert await consensual('state', '--node', node.url) == 0
 
 
+async def test_short_write_to_a_file_of_the_caller_of_main_fails_the_command(tmp_path, capsys):
+    """Under PYTHONUNBUFFERED, `TextIOWrapper(sys.stdout.buffer, 'utf-8')` is such a stream."""
+
+    async def export_into(output):
+        with (
+            output as descriptor,
+            io.TextIOWrapper(io.FileIO(descriptor, 'w', closefd=False), 'utf-8') as stream,
+            redirect_stdout(stream),
+        ):
+            return await consensual('storage', 'export', tmp_path / 'node.db')
+
+    await make(tmp_path / 'node.db')
+    assert await export_into(healthy(tmp_path / 'output')) == 0
+    assert await export_into(full_before_the_last_byte(tmp_path / 'output')) == 1
+    assert 'File too large' in capsys.readouterr().err
+
+
 async def test_time_limit_in_a_patched_write_reaches_the_caller_of_main(tmp_path, monkeypatch):
     def expire(_):
         raise TimeoutError('time limit')
