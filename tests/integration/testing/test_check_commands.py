@@ -9,9 +9,10 @@ import sys
 from dataclasses import dataclass, field
 from datetime import date
 from functools import cache
-from importlib import import_module
+from importlib import import_module, reload
 from pathlib import Path
 from typing import Any, Optional
+from unittest import mock
 
 import pytest
 
@@ -424,3 +425,44 @@ def test_clock_of_the_other_host_differs_but_fits_into_32_bits(tmp_path: Path) -
     done = run_python('script.py', folder=tmp_path)
     assert done.stdout == 'checked\n', done.stderr
     assert 'let the caller pass the time' in done.stderr
+
+
+EDITED = """
+import os
+from dataclasses import dataclass
+from consensual import command
+
+@dataclass
+class Counter:
+    value: int = 0
+
+    @command
+    def add(self) -> None:
+        self.value += {amount}
+"""
+
+
+@pytest.mark.more
+def test_module_that_was_edited_since_the_last_check_is_imported_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Example: a notebook that reloads its modules. All processes must get the new code."""
+    monkeypatch.syspath_prepend(tmp_path)
+    module = tmp_path / 'edited_counter.py'
+    try:
+        for amount in '1', '20':  # a process with the first amount would differ from the others
+            module.write_text(EDITED.format(amount=amount), encoding='utf-8')
+            check_commands(reload(import_module(module.stem)).Counter, ['add'])
+        module.write_text(EDITED.format(amount='os.getpid()'), encoding='utf-8')
+        with pytest.raises(CopiesDiffer):
+            check_commands(reload(import_module(module.stem)).Counter, ['add'])
+    finally:
+        sys.modules.pop(module.stem, None)
+
+
+def test_check_looks_once_at_the_file_of_each_module() -> None:
+    """An application has thousands of modules, and the plugin makes a check for each test."""
+    with mock.patch('os.stat', wraps=os.stat) as stat:
+        check_commands(Shop, [('buy', 'ann', 'tea')])
+    unrelated = sys.modules[run_python.__module__].__file__
+    assert stat.call_args_list.count(mock.call(unrelated)) == 1
