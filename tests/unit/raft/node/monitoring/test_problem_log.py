@@ -1,0 +1,151 @@
+"""Every node logs the problems that last."""
+
+import asyncio
+import logging
+
+import pytest
+
+from consensual.raft import Node, Problem
+from consensual.raft.problem_log import log_problems
+from consensual.storage import MemoryStorage
+from tests.support.cluster import NodeCluster, urls_of
+from tests.support.marks import in_virtual_time, needs_virtual_time
+
+pytestmark = [*in_virtual_time, needs_virtual_time]
+
+RAIN = Problem('own', 'It rains.', 'Wait.')
+
+
+def warnings_in(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+def kinds_of(node: Node) -> list[str]:
+    return [problem.kind for problem in node.problems()]
+
+
+@pytest.mark.parametrize(('is_polled', 'early'), [(False, 0), (True, 1)])
+async def test_dead_voter_is_logged_once_and_by_a_plain_node_late(is_polled, early, caplog) -> None:
+    async with NodeCluster('abc', heartbeat=1) as cluster:
+        polling = asyncio.create_task(log_problems(cluster['a']) if is_polled else asyncio.sleep(0))
+        cluster.crash('c')
+        await asyncio.sleep(50)
+        assert caplog.text.count('c is not responding') == early
+        await asyncio.sleep(80)
+        assert caplog.text.count('c is not responding') == 1
+        polling.cancel()
+
+
+async def test_separate_clusters_with_the_same_peers_are_logged(caplog) -> None:
+    async with NodeCluster('', heartbeat=1) as cluster:
+        for name in 'ab':
+            await cluster.make(name, peers=urls_of(name)).execute('add', name)
+        for name in 'ab':
+            await cluster.recover(name, peers=urls_of('ab')).start()
+        await asyncio.sleep(65)
+    assert caplog.text.count('b is among the peers of a, but not a voter') == 1
+    assert caplog.text.count('a is among the peers of b, but not a voter') == 1
+
+
+@pytest.mark.parametrize('start', [1, 15, 29])
+async def test_plain_node_does_not_log_a_brief_problem(start, caplog) -> None:
+    caplog.set_level('INFO')
+    found = []
+    async with NodeCluster('a', heartbeat=1) as cluster:
+        cluster['a'].add_check(lambda: found)
+        await asyncio.sleep(start)
+        found.append(RAIN)
+        await asyncio.sleep(29)
+        found.clear()
+        await asyncio.sleep(65)
+    assert 'rains' not in caplog.text
+
+
+async def test_problem_that_ends_and_returns_is_logged_each_time(caplog) -> None:
+    caplog.set_level('INFO')
+    async with NodeCluster('a', heartbeat=1) as cluster:
+        cluster['a'].add_check(lambda: found)
+        for found in [RAIN], [], [RAIN]:  # noqa: B007 - the check reads it
+            await asyncio.sleep(61)
+    assert [message for message in caplog.messages if 'rains' in message] == [
+        'It rains. Wait.',
+        'no longer a problem: It rains.',
+        'It rains. Wait.',
+    ]
+
+
+async def test_stopped_node_logs_no_problems(caplog) -> None:
+    async with NodeCluster('a', heartbeat=1) as cluster:
+        cluster['a'].add_check(lambda: [RAIN])
+        polling = asyncio.create_task(log_problems(cluster['a']))
+        await cluster['a'].stop()
+        for _ in range(65):  # the clock of the tests allows no long sleep while nothing else runs
+            await asyncio.sleep(1)
+        assert not polling.done()
+        polling.cancel()
+        await asyncio.wait([polling])
+    assert not warnings_in(caplog)
+
+
+async def test_failing_check_of_the_disk_is_logged_once_and_tried_again(caplog) -> None:
+    class Unmeasured(MemoryStorage):
+        is_broken = True
+
+        def measure_disk(self) -> tuple[int, int]:
+            if self.is_broken:
+                raise NotImplementedError
+            return 1 << 30, 1 << 20
+
+    storage = Unmeasured()
+    async with NodeCluster('', heartbeat=1) as cluster:
+        assert await cluster.make('a', storage=storage).solo() is None
+        await asyncio.sleep(100)
+        (warning,) = warnings_in(caplog)
+        assert 'NotImplementedError' in warning
+        storage.is_broken = False
+        await asyncio.sleep(61)
+        assert 'The disk of a is almost full' in caplog.text
+        storage.is_broken = True
+        await asyncio.sleep(61)
+        assert warnings_in(caplog).count(warning) == 2
+
+
+async def grow(cluster: NodeCluster) -> None:
+    """Form a cluster of a and b, and let c join with only itself and a as its peers."""
+    for name in 'ab':
+        await cluster.make(name, peers=urls_of('ab')).start()
+    await cluster['a'].execute('add', 1)
+    await cluster.make('c', peers=urls_of('ac')).execute('add', 2, timeout=30)
+
+
+async def test_join_causes_no_warning_about_the_peers(caplog) -> None:
+    caplog.set_level('INFO')
+    async with NodeCluster('', heartbeat=1) as cluster:
+        await grow(cluster)
+        await asyncio.sleep(95)
+        assert [kinds_of(cluster[name]) for name in 'abc'] == [['peers']] * 3
+        assert caplog.text.count('but not among the peers') == 3
+        assert not warnings_in(caplog)
+
+
+async def test_restart_with_the_peers_from_before_a_join_causes_a_warning(caplog) -> None:
+    async with NodeCluster('', heartbeat=1) as cluster:
+        await grow(cluster)
+        await asyncio.sleep(5)
+        await cluster['b'].stop()
+        await cluster['b'].start()
+        await asyncio.sleep(65)
+        (warning,) = warnings_in(caplog)
+        assert warning.startswith('c is a voter, but not among the peers of b.')
+
+
+async def test_lookup_of_peers_that_lacks_a_new_voter_causes_a_warning(caplog) -> None:
+    async def find_peers():
+        return urls_of('a')
+
+    async with NodeCluster('', heartbeat=1) as cluster:
+        await cluster.make('a', peers=find_peers, expect=1).execute('add', 1, timeout=30)
+        await cluster['a'].operations.attach_nodes([cluster.make('b').url])
+        await asyncio.sleep(65)
+        (warning,) = warnings_in(caplog)
+        assert warning.startswith('b is a voter, but not among the peers of a.')
