@@ -18,6 +18,7 @@ from consensual.testing.conformance.transport.harness import (
     Responder,
     TransportUnderTest,
     always,
+    count_concurrent_calls,
     difference,
     echo,
     failing,
@@ -72,7 +73,8 @@ class DirectSenderConformance:
                 assert fake_node.arrived[-1][0] is kind, f'{kind!r} did not arrive'
                 text = difference(message, reply)
                 assert text is None, f'a posted message or its reply was changed: {text}'
-            posted = [_post(transport, sender, 'a', {'number': n}) for n in range(200)]
+            count = count_concurrent_calls()
+            posted = [_post(transport, sender, 'a', {'number': n}) for n in range(count)]
             for number, one in enumerate(posted):
                 reply = await one.reply()
                 assert reply == {'number': number}, f'call {number} got the reply {reply!r:.80}'
