@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -41,6 +42,19 @@ async def log_in(client: Client) -> dict[str, str]:
 
 
 # files
+
+
+@pytest.mark.parametrize('stray', ['.DS_Store', '._main.js', 'Thumbs.db', 'main.js~'])
+async def test_stray_file_is_no_part_of_a_page(
+    stray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """File managers and editors leave such files in a checkout."""
+    for folder in 'shared', 'page':
+        (tmp_path / folder).mkdir()
+        for name in f'{folder}.js', stray:
+            (tmp_path / folder / name).touch()
+    monkeypatch.setattr(routes, 'files', lambda _: tmp_path)
+    assert load_page('consensual.http.dashboard').keys() == {'shared.js', 'page.js'}
 
 
 async def test_page_needs_no_token_and_has_strict_headers() -> None:
