@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from consensual._host.critical_section import CriticalSection
 from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind, Stored, Write
 from consensual.raft.driver.apply import capture
@@ -208,6 +209,7 @@ async def test_restore_that_is_cancelled_just_after_decoding_changes_nothing() -
     restoring.start(
         Mock(wraps=loop, time=lambda: 0, run_in_executor=lambda *_: decoding),
         GuardedMachine(store),
+        CriticalSection(),
         Mock(),
     )
     decoding.set_result(Mock(state=initial | {'revision': 7}))
