@@ -1,6 +1,7 @@
 """After any exception in a turn, the node goes on or has visibly failed."""
 
 import asyncio
+import os
 import sys
 from contextlib import closing, suppress
 from inspect import CO_GENERATOR
@@ -8,8 +9,11 @@ from itertools import count
 
 import pytest
 
+import consensual
 from consensual.raft import Node, communication
 from consensual.raft.errors import InvariantViolated, StorageFailed
+
+PACKAGE = consensual.__path__[0] + os.sep
 
 
 class Interrupter:
@@ -19,7 +23,7 @@ class Interrupter:
         self.error, self.left = error, number
 
     def __call__(self, frame, event, _):
-        if event != 'call' or 'consensual' not in frame.f_code.co_filename:
+        if event != 'call' or not frame.f_code.co_filename.startswith(PACKAGE):
             return
         if frame.f_code.co_flags & CO_GENERATOR:  # Python ignores what is raised when it closes one
             return
