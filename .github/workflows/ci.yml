@@ -43,6 +43,10 @@ jobs:
           PYTHON: python
       - run: python .ci/oldest.py
         if: matrix.python == '3.11'
+      - run: >-
+          .venv/bin/python -m pytest -p tests.with_eager_tasks -m 'not long' --override-ini consensual_check_commands=false
+          tests/unit/raft/node/lifecycle tests/unit/raft/node/processors tests/unit/raft/node/reads
+        if: matrix.python == '3.15'
   other-builds:
     runs-on: ubuntu-latest
     timeout-minutes: 20

@@ -103,8 +103,13 @@ async def test_processor_may_start_a_task_that_calls_the_node() -> None:
     """The processor must not wait for this task."""
     tasks: list[asyncio.Task[Any]] = []
 
+    async def add() -> Any:
+        if asyncio.get_running_loop().get_task_factory() is not None:
+            await asyncio.sleep(0)  # as `WaitingInsideProcessor` advises for an eager task
+        return await cluster['a'].execute('add', 1)
+
     async def call(_: Any) -> None:
-        tasks.append(asyncio.create_task(cluster['a'].execute('add', 1)))
+        tasks.append(asyncio.create_task(add()))
 
     async with NodeCluster('a', processors={'call': call}) as cluster:
         await cluster['a'].execute('call')
