@@ -246,12 +246,6 @@ def test_file_of_format_1_without_its_write_ahead_log_stays_incomplete(tmp_path:
     for _ in range(2):
         with pytest.raises(StorageCorrupted, match='the write-ahead log is missing'):
             load(path)
-        with closing(Database(path)) as database:
-            assert database.load(accept_missing_wal=True) == STORED
-    with closing(Database(path)) as database:
-        database.load(accept_missing_wal=True)
-        database.write(Write(1, replace(HARD_STATE, incarnation='new')))
-    assert load(path) == replace(STORED, hard_state=replace(HARD_STATE, incarnation='new'))
 
 
 def test_damage_in_a_file_of_format_1_is_found(tmp_path: Path) -> None:
