@@ -35,8 +35,7 @@ class Drain(Component):
     async def wait_for(self, outcomes: Collection[Future[Any]]) -> None:
         """Wait for these futures while they can complete, for at most one heartbeat interval."""
         runtime = self._runtime
-        runtime.components = (*runtime.components, self)  # so earlier turns pay nothing for it
-        runtime.applier.set_components(runtime.components)
+        runtime.set_components((*runtime.components, self))  # so earlier turns pay nothing for it
         for outcome in outcomes:
             outcome.add_done_callback(lambda _: self._woken.set())
         with suppress(TimeoutError):
