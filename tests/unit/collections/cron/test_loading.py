@@ -157,6 +157,18 @@ def test_plain_function_can_return_a_coroutine(site):
     assert names(site) == ['job']
 
 
+def test_plain_function_can_return_a_query_that_is_both_awaitable_and_iterable(site):
+    class Query:
+        def __await__(self):
+            return Database(JOB).load().__await__()
+
+        def __iter__(self):
+            raise RuntimeError('the rows were not fetched')
+
+    site.start('a', Query)
+    assert names(site) == ['job']
+
+
 async def yield_schedules():
     yield JOB
 
