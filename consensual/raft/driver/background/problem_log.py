@@ -3,6 +3,7 @@
 An async handler that hangs causes several problems, but gets one warning, which names it.
 """
 
+from asyncio import CancelledError
 from collections.abc import Callable
 from math import inf
 
@@ -37,9 +38,6 @@ LOGGED_ELSEWHERE = frozenset(
 )
 """The kinds of problems that the node logs at the moment when they arise."""
 
-CAUSED_BY_HANG = frozenset({'overload', 'log', 'stuck'})
-"""The kinds of problems that follow if a handler does not return."""
-
 SLOW_HANDLER = 30.0
 """Seconds after which a node warns of an async handler, even if no call has failed."""
 
@@ -59,6 +57,7 @@ class _HangWarnings:
         self._runtime = runtime
         # By the sentence that names a handler: the number of its warnings, and the latest's time.
         self._warnings: dict[str, tuple[int, float]] = {}
+        self._overdue: RunningHandler | None = None  # at the last tick
         self._warned_of: RunningHandler | None = None
         self._seen_at = -inf  # when `_warned_of` was last found running
 
@@ -67,26 +66,49 @@ class _HangWarnings:
         """Whether the problems that a logged hang has caused may still be reported."""
         return self._runtime.loop.time() - self._seen_at < 2 * REPORT_TIME
 
-    def check(self, *, has_call_failed: bool = False) -> None:
-        """Warn of the running handler if it is overdue, or if a call has failed because of it."""
+    def tick(self) -> None:
+        """Warn of the running handler if it is overdue, and already was at the last tick.
+
+        After the event loop was blocked, a tick may come before a quick handler can resume.
+        """
+        overdue, self._overdue = self._overdue, None
         running = self._runtime.applier.running
         if running is None:
             return
         now = self._runtime.loop.time()
         if running is self._warned_of:
             self._seen_at = now
+        elif now - running.started_at >= SLOW_HANDLER * 2 ** self._count_warnings():
+            self._overdue = running
+            if running is overdue:
+                self._warn()
+
+    def handle_failed_call(self) -> None:
+        """Warn of the running handler at once, unless the backoff applies."""
+        if not self._count_warnings():
+            self._warn()
+
+    def handle_stuck(self) -> None:
+        """Warn of the running handler despite the backoff, because the node is no longer ready."""
+        self._warn(extends_backoff=False)
+
+    def _count_warnings(self) -> int:
+        """Return how often the wait for a warning about the running handler has doubled."""
+        count, warned_at = self._warnings.get(self._runtime.applier.explain_wait(inf), (0, -inf))
+        return 0 if self._runtime.loop.time() - warned_at > BACKOFF_TIME else count
+
+    def _warn(self, *, extends_backoff: bool = True) -> None:
+        running = self._runtime.applier.running
+        wait = self._runtime.applier.explain_wait(inf)
+        if running is None or running is self._warned_of or not wait:
             return
-        wait = self._runtime.applier.explain_wait(now)
-        count, warned_at = self._warnings.get(wait, (0, -inf))
-        if now - warned_at > BACKOFF_TIME:
-            count = 0
+        now = self._runtime.loop.time()
         seconds = now - running.started_at
-        is_due = seconds >= SLOW_HANDLER * 2**count or (has_call_failed and not count)
-        if wait and is_due:
-            self._runtime.logger.warning('after %.0f s, %s. %s', seconds, wait, HANG_ADVICE)
-            self._warnings[wait] = count + 1, now
-            self._warned_of = running
-            self._seen_at = now
+        self._runtime.logger.warning('after %.0f s, %s. %s', seconds, wait, HANG_ADVICE)
+        if extends_backoff:
+            self._warnings[wait] = self._count_warnings() + 1, now
+        self._warned_of = running
+        self._seen_at = now
 
 
 class ProblemLog:
@@ -111,7 +133,7 @@ class ProblemLog:
 
     def tick(self) -> None:
         """Look for a hanging handler, and check the problems if that is due."""
-        self._hang_warnings.check()
+        self._hang_warnings.tick()
         self._ticks += 1
         if self._ticks >= TICKS_PER_CHECK:
             self.check()
@@ -121,7 +143,7 @@ class ProblemLog:
         self._ticks = 0
         try:
             problems = self._find_problems()
-        except Exception as error:  # noqa: BLE001 - a custom storage may raise anything
+        except (Exception, CancelledError) as error:  # noqa: BLE001 - from a storage or a check
             if not self._has_failed:
                 self._logger.warning(
                     '%s cannot log its problems, because node.problems() raises %s',
@@ -136,20 +158,31 @@ class ProblemLog:
             self._logger.info('no longer a problem: %s', text)
         self._logged &= found.keys()
         lasting = [it for text, it in found.items() if text in self._found]
-        self._log_new(lasting)
+        self._log_new(self._warn_of_hang(lasting))
         self._found = {*found}
         self._checked_at = self._runtime.loop.time()
 
-    def _log_new(self, lasting: list[Problem]) -> None:
-        has_call_failed = any(problem.kind == 'processor' for problem in lasting)
-        self._hang_warnings.check(has_call_failed=has_call_failed)
+    def _warn_of_hang(self, lasting: list[Problem]) -> list[Problem]:
+        """Warn of a handler that causes problems. Return the problems that it does not explain."""
+        runtime = self._runtime
+        # Ask the workload for its problems, because the application may use the same kinds.
+        findings = [*runtime.workload.inspect(runtime.state)]
+        from_load = [it for it in lasting if it in findings]
+        blame = [it for it in from_load if it.kind == 'processor']
+        stuck = [it for it in lasting if it.kind == 'stuck']
+        is_same_call = bool(runtime.applier.explain_wait(self._checked_at))
+        if blame:
+            self._hang_warnings.handle_failed_call()
+        if blame and stuck and is_same_call:
+            self._hang_warnings.handle_stuck()
         # The backoff may delay the warning of a hang, whose effects must not take its place.
-        is_hanging = has_call_failed and bool(self._runtime.applier.explain_wait(self._checked_at))
-        is_explained = is_hanging or self._hang_warnings.is_recent
+        is_explained = (blame and is_same_call) or self._hang_warnings.is_recent
+        explained = from_load + stuck if is_explained else blame
+        return [it for it in lasting if it not in explained]
+
+    def _log_new(self, lasting: list[Problem]) -> None:
         for problem in lasting:
-            if problem.text in self._logged or problem.kind == 'processor':
-                continue
-            if is_explained and problem.kind in CAUSED_BY_HANG:
+            if problem.text in self._logged:
                 continue
             self._logged.add(problem.text)
             if self._is_caused_by_join(problem):

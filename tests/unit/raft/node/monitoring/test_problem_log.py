@@ -110,6 +110,16 @@ async def test_failing_check_of_the_disk_is_logged_once_and_tried_again(caplog) 
         assert warnings_in(caplog).count(warning) == 2
 
 
+async def test_check_that_reads_a_cancelled_future_is_logged_once(caplog) -> None:
+    future = asyncio.get_running_loop().create_future()
+    future.cancel()
+    async with NodeCluster('a', heartbeat=1) as cluster:
+        cluster['a'].add_check(future.result)
+        await asyncio.sleep(100)
+    (warning,) = warnings_in(caplog)
+    assert 'CancelledError' in warning
+
+
 async def grow(cluster: NodeCluster) -> None:
     """Form a cluster of a and b, and let c join with only itself and a as its peers."""
     for name in 'ab':
