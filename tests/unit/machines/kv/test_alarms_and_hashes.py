@@ -26,9 +26,13 @@ ADDING: dict[str, Call] = {
 OTHERS: dict[str, Call] = {
     'get': lambda store: store.get(key='a'),
     'range': lambda store: store.range(prefix=''),
+    'records': lambda store: store.records(),
     'read': lambda store: store.read(success=[{'op': 'range', 'key': 'a'}]),
     'delete': lambda store: store.delete(key='a'),
     'deleting_transaction': lambda store: store.transaction(success=[{'op': 'delete', 'key': 'a'}]),
+    'nested_deletion': lambda store: store.transaction(
+        success=[{'op': 'transaction', 'success': [{'op': 'delete', 'key': 'a'}]}]
+    ),
     'compact': lambda store: store.compact(revision=2),
     'revoke': lambda store: store.revoke(id=7),
 }

@@ -85,6 +85,18 @@ def test_restored_store_has_the_same_size_and_quota() -> None:
     assert store.copy(KeyValueStore()).quota() == store.quota()
 
 
+@pytest.mark.parametrize(('spare', 'is_full'), [(0, True), (2, False)])
+def test_refused_write_raises_no_alarm_if_the_store_is_less_than_half_full(
+    spare: int, *, is_full: bool
+) -> None:
+    """The result of the command that disarms the alarm depends on it."""
+    store = new_store(10)
+    limit = set_quota(store, 2 * store.quota()['size'] + spare)
+    with pytest.raises(QuotaExceeded):
+        store.put(key='new', value='x' * limit)
+    assert store.quota()['is_exceeded'] is is_full
+
+
 def test_first_automatic_quota_leaves_headroom_but_later_ones_add_none() -> None:
     store = new_store(10, 500_000)
     limit = set_quota(store, 1000, is_automatic=True)
@@ -109,6 +121,11 @@ COSTLY: dict[str, dict[str, Any]] = {
     },
     'ranges of own writes': {
         'success': [{'op': 'put', 'key': f'n{number}'} for number in range(100)]
+        + [{'op': 'range', 'key': 'n', 'end': 'o', 'is_count': True}] * 900
+    },
+    'ranges of later writes': {
+        'success': [{'op': 'put', 'key': 'n'}, {'op': 'range', 'key': 'n', 'end': 'o'}]
+        + [{'op': 'put', 'key': f'n{number}'} for number in range(100)]
         + [{'op': 'range', 'key': 'n', 'end': 'o', 'is_count': True}] * 900
     },
     'copies for the history': {

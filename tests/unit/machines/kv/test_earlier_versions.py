@@ -100,3 +100,15 @@ def test_versions_grow_after_an_update() -> None:
     store.expire()
     versions += [store.put(key='a', value=1)['version'] for _ in range(3)]
     assert versions == sorted(set(versions))
+
+
+def test_version_after_a_disaster_recovery_is_an_index_only_in_protocol_1() -> None:
+    """The log has only puts so far. From protocol 2 on, versions exceed those that were lost."""
+    store = DrivenMachine(KeyValueStore())
+    store.wait(1)
+    store.term = 1_000_000
+    for index in 10, 20:
+        store.index = index - 1
+        assert store.put(key='a', value=1) == {'version': index}
+    store.in_use = frozenset({'consensual 2'})
+    assert store.put(key='a', value=1)['version'] > 100_000_000_000

@@ -43,6 +43,9 @@ REJECTED: list[tuple[str, Any, str]] = [
     ('cas', {'key': 'a', 'value': 1, 'version': True}, 'Expected `int`, got `bool`'),
     ('cas', {'key': 'a', 'value': 1, 'version': 1.0}, 'Expected `int`, got `float`'),
     ('cas', {'key': LONG, 'value': 1, 'version': 1}, 'not 1025'),
+    ('transaction', {'compare': [{'key': 'a', 'relation': '<', 'operand': '1'}]}, 'an integer'),
+    ('transaction', {'compare': [{'key': 'a', 'field': 'value', 'operand': 1}]}, 'a string'),
+    ('read', {'failure': [{'op': 'delete', 'key': 'a'}]}, 'cannot write'),
     # No query could return them.
     ('transaction', {'success': [{'op': 'put', 'key': 'a€'}]}, r'one byte.* - at .*success'),
     ('transaction', {'failure': [{'op': 'put', 'key': 'a', 'value': '€'}]}, 'one byte'),

@@ -12,6 +12,8 @@ from consensual.raft.errors import InvalidParameters
 from tests.support.driven import DrivenMachine
 from tests.support.marks import seeds
 
+EMPTY = KeyValueStore().snapshot()
+
 
 def apply_random_commands(store: DrivenMachine, random: Random, commands: int = 200) -> list[Any]:
     """Apply random commands; return their results."""
@@ -94,6 +96,12 @@ def test_restore_replaces_all_keys_and_the_time() -> None:
         {'time': 1.0, 'records': {'a': 1}, 'expiries': {}},
         {'time': 1.0, 'records': {}, 'expiries': {'a': 'soon'}},
         {'time': None, 'records': {}, 'expiries': {}},
+        EMPTY | {'format': EMPTY['format'] + 1},
+        EMPTY | {'records': {'a': 1}},
+        EMPTY | {'key_ends': {'a': 'soon'}},
+        EMPTY | {'history': [0, [2], [], []]},
+        EMPTY | {'history': [0, [], [], [], 'soon', []]},
+        EMPTY | {'quota': 'large'},
     ],
 )
 def test_invalid_snapshot_is_rejected_and_changes_nothing(value: Any) -> None:
@@ -119,3 +127,7 @@ def test_first_command_after_a_restore_does_no_work_for_each_key_that_expires() 
     finally:
         tracemalloc.stop()
     assert peak < 8 * keys
+
+
+def test_empty_store_can_tell_a_node_that_may_fork_how_to_take_its_snapshot() -> None:
+    assert KeyValueStore().consensual_hooks.prefers_copy() in (False, True)

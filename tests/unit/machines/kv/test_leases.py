@@ -52,6 +52,12 @@ def test_lease_that_is_kept_alive_starts_anew(store: DrivenMachine) -> None:
     assert keys(store) == []
 
 
+def test_lease_counts_down_while_no_command_is_applied(store: DrivenMachine) -> None:
+    """Otherwise its holder would be told of time that it no longer has."""
+    store.grant(ttl=5, id=7)
+    assert [store.lease(id=7, time=time)['remaining'] for time in (0, 2, 9)] == [5, 3, 0]
+
+
 def test_key_belongs_to_the_lease_of_its_latest_write(store: DrivenMachine) -> None:
     """A write without a lease removes the earlier one, also that of a `ttl`."""
     store.grant(ttl=5, id=1)

@@ -260,3 +260,17 @@ def test_transaction_cannot_exceed_the_limit_by_deleting_the_small_records_first
     first = {'op': 'range', 'key': 'k', 'end': 'l', 'limit': 1}
     steps = [{'op': 'delete', 'key': 'k0'}, *[first] * 5]
     assert store.transaction(success=steps)['error'] == TOO_LARGE
+
+
+@pytest.mark.parametrize(
+    ('keys', 'fits'), [({'key': 'l'}, True), ({'key': 'j', 'end': '\0'}, False)], ids=str
+)
+def test_transaction_counts_the_largest_records_only_of_ranges_that_it_changes(
+    keys: Any, *, fits: bool
+) -> None:
+    store = present_store()
+    store.put(key='k0', value=1)
+    store.put(key='k1', value=LARGE)
+    first = {'op': 'range', 'key': 'k', 'end': 'l', 'limit': 1}
+    steps = [{'op': 'delete', **keys}, *[first] * 5]
+    assert store.transaction(success=steps).get('error') == (None if fits else TOO_LARGE)

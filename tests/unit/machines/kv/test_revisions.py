@@ -131,6 +131,13 @@ def test_failed_transaction_changes_nothing(store: DrivenMachine) -> None:
     assert store.machine.snapshot() == before
 
 
+def test_comparison_sees_the_whole_of_a_long_value(store: DrivenMachine) -> None:
+    start = 'x' * 10_000
+    store.transaction(success=[put('a', start + '1')])
+    conditions = [{'key': 'a', 'field': 'value', 'operand': start + end} for end in '12']
+    assert [store.transaction(compare=[it])['succeeded'] for it in conditions] == [True, False]
+
+
 @pytest.mark.more
 def test_keys_count_for_the_size_of_the_history(store: DrivenMachine) -> None:
     """After a deletion, only the history needs the memory of a long key."""

@@ -14,7 +14,7 @@ def test_watchers_of_changed_keys_are_found() -> None:
     for _ in range(500):
         watched: WatchedRanges[int] = WatchedRanges()
         lows = random.choices(KEYS, k=random.randrange(12))
-        ranges = [(low, random.choice([None, low + '\0', low + 'a', 'a', 'b'])) for low in lows]
+        ranges = [(low, random.choice([None, low + '\0', low + 'a', *'abc'])) for low in lows]
         for watcher, (low, high) in enumerate(ranges):
             watched.add(watcher, low, high)
         present = [watcher for watcher in range(len(ranges)) if random.random() < 0.7]
