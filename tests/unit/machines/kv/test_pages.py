@@ -51,3 +51,13 @@ def test_page_has_no_negative_ttl_for_a_key_that_waits_to_be_deleted(
     store.wait(5)
     store.expire()
     assert store.records()['ttls'] == {'b': 0, 'c': 4}
+
+
+def test_page_of_records_ends_once_it_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a page of large values would be too large to send, at each attempt."""
+    monkeypatch.setattr('consensual.machines.kv.machine.RANGE_SIZE', 150)
+    store = present_store()
+    for key in 'abcd':
+        store.put(key=key, value='x' * 100)
+    page = store.records()
+    assert ([*page['records']], page['next']) == (['a', 'b'], 'c')

@@ -9,7 +9,7 @@ from consensual.machines import KeyChange, KeyValueStore, watch
 from consensual.machines.kv.watches import POLL_TIME
 from consensual.raft.errors import HistoryCompacted, InvalidParameters
 from consensual.testing import Simulation
-from tests.support.driven import DrivenMachine
+from tests.support.driven import DrivenMachine, present_store
 from tests.support.marks import seeds
 
 
@@ -150,3 +150,31 @@ async def test_compaction_does_not_end_a_watch_that_has_missed_nothing() -> None
 async def test_query_that_waits_names_its_fields_if_it_gets_others(name: str) -> None:
     with pytest.raises(InvalidParameters, match=f'{name} takes .*since'):
         await KeyValueStore().queries[name]({'revision': 1})
+
+
+@pytest.mark.asyncio
+async def test_watch_gets_no_change_before_its_revision_from_a_node_that_catches_up() -> None:
+    """The watcher has seen those changes at another node. This one applies one in each turn."""
+    store = present_store()
+    watching = asyncio.create_task(store.events(low='a', high='b', since=10, seconds=30))
+    for value in range(10):
+        await asyncio.sleep(0)
+        store.put(key='a', value=value)
+    changes, revision = await watching
+    assert ([change.revision for change in changes], revision) == ([11], 11)
+
+
+@pytest.mark.asyncio
+async def test_watch_misses_no_change_after_the_store_was_restored_to_a_lower_revision() -> None:
+    store = present_store()
+    snapshot = store.machine.snapshot()
+    watching = asyncio.create_task(store.changes(prefix='a', since=1, wait=30))
+    for value in range(3):
+        await asyncio.sleep(0)
+        store.put(key='b', value=value)
+    await asyncio.sleep(0)
+    store.machine.restore(snapshot)
+    for value in range(4):
+        await asyncio.sleep(0)
+        store.put(key='a', value=value)
+    assert (await watching)['changes'][0] == {'key': 'a', 'version': 2, 'value': 0}
