@@ -1,7 +1,9 @@
 """Which functions are accepted as a job, a handler, a list of schedules or a state machine."""
 
 import asyncio
+import sys
 from functools import lru_cache, partial, wraps
+from unittest.mock import Mock
 
 import pytest
 
@@ -94,3 +96,34 @@ def test_decorator_may_supply_the_argument_of_a_state_machine():
     assert 'put' in load_state_machine(f'{__name__}:make_decorated_queue').processors
     with pytest.raises(ConfigError, match='callable without arguments'):
         load_state_machine(f'{__name__}:make_queue')
+
+
+def mock_of(function):
+    """Return a mock that claims to be a decorated function, but has no code to inspect."""
+    return Mock(spec=traced(function), side_effect=function)
+
+
+make_mocked_queue = mock_of(lambda: Queue[int]())  # noqa: PLW0108 - the mock needs a function
+
+
+@pytest.mark.asyncio
+async def test_mock_of_a_decorated_function_is_accepted():
+    assert 'put' in load_state_machine(f'{__name__}:make_mocked_queue').processors
+    job = mock_of(lambda _: asyncio.sleep(0, 'a result'))
+    async with one_node(Queue[int]()) as cluster:
+        assert await cluster.run_exclusively('job', job) == 'a result'
+
+
+@pytest.mark.asyncio
+@pytest.mark.skipif(sys.version_info < (3, 14), reason='annotations are evaluated at once')
+async def test_function_whose_annotation_cannot_be_evaluated_is_accepted():
+    @lru_cache
+    def load() -> 'list[Schedule]' | None:
+        return [Schedule('report', '0 0 29 2 *', print)]
+
+    async with one_node(cron := Cron()):
+        running = asyncio.create_task(cron.run(load, stop=(stop := asyncio.Event())))
+        await until(cron.schedules)
+        assert [*await cron.schedules()] == ['report']
+        stop.set()
+        await running
