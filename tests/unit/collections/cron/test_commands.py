@@ -92,6 +92,14 @@ def test_trigger_returns_the_unfinished_run():
     assert (items(cron), cron.entries['job'].job) == ([CronRun('job', None)], 1)
 
 
+def test_trigger_adds_a_run_if_the_application_has_deleted_the_unfinished_one():
+    cron = Cron()
+    swap(cron, A, 0, DUE)
+    cron.runs.jobs.clear()
+    cron.runs.ready.clear()
+    assert (direct(cron.trigger)('job'), items(cron)) == (2, [CronRun('job', None)])
+
+
 def test_trigger_refuses_an_unknown_name():
     with pytest.raises(LookupError) as raised:
         direct(Cron().trigger)('café')
