@@ -117,6 +117,20 @@ def test_function_that_hangs_is_logged_and_cannot_swallow_a_stop(site, caplog):
     assert client.main.result() is None
 
 
+def test_stop_during_the_first_load_counts_even_if_it_is_cleared_again(site):
+    async def load():
+        await asyncio.sleep(1)
+        stop.set()
+        stop.clear()
+        await asyncio.Event().wait()
+
+    stop = asyncio.Event()
+    client = site.start('a', load, stop=stop)
+    site.simulation.run(5)
+    assert client.main.is_done
+    assert client.main.result() is None
+
+
 def test_repeated_calls_share_a_task_and_its_context(site):
     """Applications keep connections by task, as SQLAlchemy's scoped sessions do."""
     count, calls = ContextVar('count', default=0), []
