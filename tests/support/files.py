@@ -14,7 +14,7 @@ def names_in(folder: Path, pattern: str = '*') -> list[str]:
     and its shared memory file are left out.
     """
     names = {path.name for path in folder.glob(pattern)}
-    if _keeps_empty_logs():
+    if keeps_logs():
         for log in folder.glob('*-wal'):
             if not log.stat().st_size:
                 names -= {log.name, f'{log.name.removesuffix("-wal")}-shm'}
@@ -22,7 +22,8 @@ def names_in(folder: Path, pattern: str = '*') -> list[str]:
 
 
 @cache
-def _keeps_empty_logs() -> bool:
+def keeps_logs() -> bool:
+    """Return whether this build of SQLite leaves the write-ahead log of a closed database."""
     with TemporaryDirectory() as folder:
         with closing(sqlite3.connect(Path(folder, 'probe.db'))) as connection:
             connection.executescript('PRAGMA journal_mode = WAL; CREATE TABLE probe (value)')
