@@ -10,7 +10,9 @@ from dataclasses import dataclass, field
 from datetime import date
 from functools import cache
 from importlib import import_module, reload
+from importlib.util import LazyLoader, module_from_spec, spec_from_file_location
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Optional
 from unittest import mock
 
@@ -70,7 +72,9 @@ def test_use_of_files_is_found_whatever_directory_an_earlier_check_had(
 READS_SETTINGS = """
 import os
 from dataclasses import dataclass
+from importlib.util import LazyLoader, module_from_spec, spec_from_file_location
 from pathlib import Path
+from types import ModuleType
 from consensual import command
 
 settings = [os.environ.get(name) for name in ('SHOP_DATABASE', 'SHOP_DEBUG', 'PORT')]
@@ -466,3 +470,22 @@ def test_check_looks_once_at_the_file_of_each_module() -> None:
         check_commands(Shop, [('buy', 'ann', 'tea')])
     unrelated = sys.modules[run_python.__module__].__file__
     assert stat.call_args_list.count(mock.call(unrelated)) == 1
+
+
+def test_check_loads_no_lazy_module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = tmp_path / 'optional_backend.py'
+    path.write_text('import a_package_that_is_not_installed', encoding='utf-8')
+    specification = spec_from_file_location(path.stem, path)
+    module = module_from_spec(specification)
+    LazyLoader(specification.loader).exec_module(module)
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, path.stem, module)
+        check_commands(Shop, [('buy', 'ann', 'tea')])
+
+
+def test_file_of_a_module_may_be_a_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`runpy.run_path` makes such a module on Python 3.11."""
+    module = ModuleType('script')
+    module.__file__ = Path(__file__)
+    monkeypatch.setitem(sys.modules, 'script', module)
+    check_commands(Shop, [('buy', 'ann', 'tea')])
