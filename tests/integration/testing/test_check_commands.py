@@ -72,9 +72,7 @@ def test_use_of_files_is_found_whatever_directory_an_earlier_check_had(
 READS_SETTINGS = """
 import os
 from dataclasses import dataclass
-from importlib.util import LazyLoader, module_from_spec, spec_from_file_location
 from pathlib import Path
-from types import ModuleType
 from consensual import command
 
 settings = [os.environ.get(name) for name in ('SHOP_DATABASE', 'SHOP_DEBUG', 'PORT')]
@@ -464,8 +462,65 @@ def test_module_that_was_edited_since_the_last_check_is_imported_again(
         sys.modules.pop(module.stem, None)
 
 
+FORWARDS = """
+import sys
+
+class Wrapper:
+    def __init__(self, module):
+        self._module = module
+
+    def __getattr__(self, name):
+        return getattr(self._module, name)
+
+sys.modules[__name__] = Wrapper(sys.modules[__name__])
+"""
+
+
+@pytest.mark.more
+def test_edit_of_a_module_that_replaces_itself_with_a_wrapper_is_noticed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(tmp_path)
+    module = tmp_path / 'wrapped_counter.py'
+
+    def check(amount: str) -> None:
+        module.write_text(EDITED.format(amount=amount) + FORWARDS, encoding='utf-8')
+        try:
+            check_commands(import_module(module.stem).Counter, ['add'])
+        finally:
+            sys.modules.pop(module.stem, None)
+
+    check('1')
+    with pytest.raises(CopiesDiffer):
+        check('os.getpid()')
+
+
+LOADS_ON_DEMAND = """
+import sys
+from consensual.collections import Counter
+from consensual.testing import check_commands
+
+class Proxy:
+    def __getattr__(self, name):
+        if name == '__file__':
+            print('loaded')
+        raise AttributeError(name)
+
+sys.modules['optional_backend'] = Proxy()
+check_commands(Counter, [('add', 1)])
+print('checked')
+"""
+
+
+@pytest.mark.more
+def test_first_check_does_not_ask_a_proxy_for_the_file_of_its_module() -> None:
+    assert run_python('-c', LOADS_ON_DEMAND).stdout == 'checked\n'
+
+
+@pytest.mark.skipif(not hasattr(os, 'fork'), reason='without fork(), no process serves two checks')
 def test_check_looks_once_at_the_file_of_each_module() -> None:
     """An application has thousands of modules, and the plugin makes a check for each test."""
+    check_commands(Shop, [('buy', 'ann', 'tea')])
     with mock.patch('os.stat', wraps=os.stat) as stat:
         check_commands(Shop, [('buy', 'ann', 'tea')])
     unrelated = sys.modules[run_python.__module__].__file__
@@ -480,7 +535,8 @@ def test_check_loads_no_lazy_module(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     LazyLoader(specification.loader).exec_module(module)
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, path.stem, module)
-        check_commands(Shop, [('buy', 'ann', 'tea')])
+        for _ in range(2):  # the first check of a program does not look at files
+            check_commands(Shop, [('buy', 'ann', 'tea')])
 
 
 def test_file_of_a_module_may_be_a_path(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -488,4 +544,5 @@ def test_file_of_a_module_may_be_a_path(monkeypatch: pytest.MonkeyPatch) -> None
     module = ModuleType('script')
     module.__file__ = Path(__file__)
     monkeypatch.setitem(sys.modules, 'script', module)
-    check_commands(Shop, [('buy', 'ann', 'tea')])
+    for _ in range(2):  # the first check of a program does not look at files
+        check_commands(Shop, [('buy', 'ann', 'tea')])
