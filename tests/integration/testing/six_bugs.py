@@ -28,9 +28,9 @@ from consensual.testing import (
     is_from_fault,
     models,
     schedule_faults,
-    settle,
 )
 from consensual.testing.faults.schedules import Schedule
+from consensual.testing.invariants.liveness import check_recovery
 from consensual.testing.strategies import schedules
 
 AsyncFunction = Callable[..., Coroutine[Any, Any, Any]]
@@ -189,7 +189,7 @@ def count_effects(cls: type[Account], pay: AsyncFunction, schedule: Schedule) ->
             for node in simulation.running:
                 calls.append(node.call(pay(node.machine, len(calls))))
             simulation.run(0.3)
-        settle(simulation)
+        check_recovery(simulation)
         check_calls(calls, schedule)
         served = sum(call.error is None for call in calls)
         balance = max(node.machine.balance for node in simulation)
@@ -210,7 +210,7 @@ def check_history(read: AsyncFunction, schedule: Schedule) -> None:
                 adding = history.record(node.name, ('add', 1), node.machine.add(1))
                 calls += [node.call(reading), node.call(adding)]
             simulation.run(0.3)
-        settle(simulation)
+        check_recovery(simulation)
         check_calls(calls, schedule)
         result = check(history, models.Counter())
         assert result.is_linearizable, result
@@ -231,7 +231,7 @@ def pause_a_holder(cls: type[Invoices], schedule: Schedule, moment: float) -> No
         for worker in workers:
             worker.pause(1)
             simulation.run(1)
-        settle(simulation)
+        check_recovery(simulation)
         assert simulation.handler_errors == []
         assert simulation.run_until(lambda: bool(invoices.numbers))
         assert len(invoices.numbers) == len({*invoices.numbers}), 'a number is used twice'
@@ -256,7 +256,7 @@ def kill_a_worker(ship: AsyncFunction, schedule: Schedule) -> None:
             calls[order] = api.call(queue.put(order))
             simulation.run(0.2)
         simulation.clients['w1'].crash()
-        settle(simulation)
+        check_recovery(simulation)
         simulation.run(2)  # the killed worker's jobs return to the queue
         check_calls(calls.values(), schedule)
         assert simulation.handler_errors == []

@@ -20,10 +20,10 @@ from consensual.testing import (
     draw_schedule,
     outcome_of,
     schedule_faults,
-    settle,
 )
 from consensual.testing.faults import Isolate
 from consensual.testing.hash_order import find_difference
+from consensual.testing.invariants.liveness import check_recovery
 from tests.integration.testing import ticket_shop as shop
 
 
@@ -72,7 +72,7 @@ def sell(make_tickets: type[shop.Tickets], make_client: type[shop.Client], seed:
                 )
                 node.call(history.record(number, request, call()))
             simulation.run(0.25)
-        settle(simulation)
+        check_recovery(simulation)
         simulation.check()
         result = check(history, Orders())
         assert result.is_linearizable, result

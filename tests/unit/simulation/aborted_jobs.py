@@ -20,8 +20,9 @@ from typing import Any, NamedTuple
 
 from consensual import ClusterError, OutcomeUnknown, query, retry_temporary, with_timeout
 from consensual.collections import Delivery, FailJob, PostponeJob, Queue, Retry, current_delivery
-from consensual.testing import Simulation, faults, schedule_faults, settle
+from consensual.testing import Simulation, faults, schedule_faults
 from consensual.testing.faults.schedules import draw_schedule
+from consensual.testing.invariants.liveness import check_recovery
 
 WORKERS = 'w1', 'w2'
 SECONDS, TTL, KEEP = 8.0, 2.0, 3.0
@@ -88,7 +89,7 @@ class Story:
         calls = [client.call(self.produce(queue)) for _ in range(4)]
         self.plan_faults()
         simulation.run(SECONDS)
-        settle(simulation)
+        check_recovery(simulation)
         for call in calls:
             call.result(120)
         for _ in range(120):

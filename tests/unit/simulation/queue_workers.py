@@ -18,8 +18,9 @@ from typing import Any
 
 from consensual import ClusterError, OutcomeUnknown, with_timeout
 from consensual.collections import Delivery, FailJob, Queue, Retry, current_delivery
-from consensual.testing import Simulation, faults, schedule_faults, settle
+from consensual.testing import Simulation, faults, schedule_faults
 from consensual.testing.faults.schedules import draw_schedule
+from consensual.testing.invariants.liveness import check_recovery
 
 WORKERS = 'w1', 'w2'
 SECONDS, TTL = 5.0, 2.0
@@ -70,7 +71,7 @@ class Story:
         simulation.run(moment := random.uniform(0, SECONDS - TTL))
         faults.Isolate(random.choice(WORKERS), TTL * random.uniform(0.7, 1.6)).inject(simulation)
         simulation.run(SECONDS - moment)
-        settle(simulation)
+        check_recovery(simulation)
         for call in calls:
             call.result()
         for _ in range(120):

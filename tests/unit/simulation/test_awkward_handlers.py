@@ -13,7 +13,8 @@ from random import Random
 import pytest
 
 from consensual import ConsensualError
-from consensual.testing import Simulation, draw_schedule, schedule_faults, settle
+from consensual.testing import Simulation, draw_schedule, schedule_faults
+from consensual.testing.invariants.liveness import check_recovery
 from tests.support.marks import seeds
 
 SECONDS = 5.0
@@ -121,7 +122,7 @@ def test_reads_see_whole_commands_and_their_own_tenant(seed):
         for _ in range(40):
             callers.send_burst()
             simulation.run(random.uniform(0, SECONDS / 20))
-        settle(simulation)
+        check_recovery(simulation)
         assert Counter(callers.wrong) == {}
         assert callers.reads.keys() == {'node', 'client'}
         books = simulation.leader.query('plain').result()

@@ -11,7 +11,8 @@ import pytest
 from consensual import Node
 from consensual.raft.core.log import Command
 from consensual.raft.driver.requests import rounds
-from consensual.testing import LinkConditions, Simulation, draw_schedule, schedule_faults, settle
+from consensual.testing import LinkConditions, Simulation, draw_schedule, schedule_faults
+from consensual.testing.invariants.liveness import check_recovery
 from consensual.testing.soak.stress import TINY_LIMITS
 from tests.support.bulk import Report
 from tests.support.marks import seeds
@@ -69,7 +70,7 @@ def simulate(seed: int) -> Counter[str]:
         simulation.run(SECONDS)
         simulation.heal()
         simulation.run_until(lambda: all(each.is_done for each in calls))
-        settle(simulation)
+        check_recovery(simulation)
         final = max(simulation, key=lambda node: node.status.applied_index).machine.numbers
         assert not [each.error for each in calls if isinstance(each.error, AssertionError)]
         for name, report in reports.items():

@@ -22,9 +22,9 @@ from consensual.testing import (
     Simulation,
     draw_schedule,
     schedule_faults,
-    settle,
 )
 from consensual.testing.hash_order import find_difference
+from consensual.testing.invariants.liveness import check_recovery
 from tests.support.marks import seeds
 
 SECONDS = 6.0
@@ -90,7 +90,7 @@ def run_with_faults(
         auditor.start(simulation)
         simulation.run(SECONDS)
         clients.stop()
-        settle(simulation)
+        check_recovery(simulation)
 
 
 @pytest.mark.parametrize('seed', seeds(quick=1, more=8, total=60))

@@ -4,7 +4,7 @@
 
 Each process runs `Callers`, which are cancelled at random moments and start again after a crash.
 The faults are those of `draw_schedule`. No node calls `solo`.
-After `settle`, all that waits must go on. Then `Ledger` replays the applied commands.
+After the faults, all that waits must go on. Then `Ledger` replays the applied commands.
 
 The simulator's own invariants are checked, too. These are added:
 
@@ -41,8 +41,9 @@ from unittest.mock import patch
 
 from consensual import ConsensualError, Lease, command, context, on_lease_end, query, with_timeout
 from consensual.collections import Queue, Semaphore
-from consensual.testing import Simulation, draw_schedule, faults, schedule_faults, settle
+from consensual.testing import Simulation, draw_schedule, faults, schedule_faults
 from consensual.testing.invariants.checker import InvariantViolation
+from consensual.testing.invariants.liveness import check_recovery
 from consensual.testing.invariants.records import Applied
 from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulated_object import SimulatedObject
@@ -448,7 +449,7 @@ class Run:
         for node in self.simulation:
             node.set_clock_rate(1.0)
             node.disk.write_time = min(node.disk.write_time, 0.02)
-        settle(self.simulation)
+        check_recovery(self.simulation)
 
     @property
     def _state(self) -> Workshop:

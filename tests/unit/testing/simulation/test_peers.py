@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from consensual.testing import ClientRequest, Clients, draw_schedule, schedule_faults, settle
+from consensual.testing.invariants.liveness import check_recovery
 from consensual.testing.simulation.simulation import Simulation
 from tests.support.marks import seeds
 from tests.unit.simulation.ledger import EchoingLedger
@@ -61,6 +62,6 @@ def test_one_cluster_forms_despite_faults(seed: int) -> None:
         schedule_faults(simulation, draw_schedule(Random(seed), simulation.names, seconds=2))
         simulation.run(2)
         clients.stop()
-        settle(simulation)
+        check_recovery(simulation)
         clusters = simulation.world.checker.world_history.clusters.values()
         assert sum(bool(cluster.acknowledged) for cluster in clusters) <= 1
