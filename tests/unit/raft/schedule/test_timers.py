@@ -83,6 +83,7 @@ async def test_timer_that_raises_is_logged_and_harms_nothing(
         assert cluster.machines['a'].values == [1]
     [message] = [record.getMessage() for record in caplog.records if record.levelname == 'WARNING']
     assert "'fail' raised ValueError" in message
+    assert 'set a timer' in message
     assert '\n' not in message
 
 
