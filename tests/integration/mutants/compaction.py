@@ -60,8 +60,8 @@ TAKING = (
         'log_is_kept_for_silent_peers',
         Edit(
             SNAPSHOTS,
-            '        if not replication.is_unresponsive(state, progress)\n    ]',
-            '        if True\n    ]',
+            '        if not replication.is_unresponsive(state, progress)\n        or',
+            '        if True\n        or',
         ),
         'the log of a cluster with a dead member stays bounded (docs/design.md §4)',
         0,

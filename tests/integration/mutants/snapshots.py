@@ -138,7 +138,7 @@ RARE = (
         'log_that_peers_need_is_dropped',
         Edit(
             SNAPSHOTS,
-            '    needed = min(_needed_by_peers(state), default=tail)',
+            '    needed = min(_needed_by_peers(state, is_agreed=is_agreed), default=tail)',
             '    needed = tail',
         ),
         'a slow peer gets one snapshot after another, and reaches the same state',
@@ -146,6 +146,26 @@ RARE = (
         killed_by=(
             'tests/unit/raft/core/test_snapshots.py',
             'test_log_is_kept_for_a_slow_peer_that_answers',
+        ),
+    ),
+    Mutant(
+        'log_that_a_restoring_peer_needs_is_dropped',
+        Edit(SNAPSHOTS, 'restore_starts_by = state.now + delay', 'restore_starts_by = 0.0'),
+        'a peer whose restore blocks gets one snapshot after another, and reaches the same state',
+        100,
+        killed_by=(
+            'tests/unit/raft/core/test_snapshots.py',
+            'test_log_is_kept_for_a_peer_that_falls_silent_just_after_a_snapshot',
+        ),
+    ),
+    Mutant(
+        'agreed_snapshot_keeps_the_log_for_a_silent_peer',
+        Edit(SNAPSHOTS, 'restore_starts_by and not is_agreed', 'restore_starts_by'),
+        'it matters only if the peer stops just after a snapshot, and returns with edited code',
+        100,
+        killed_by=(
+            'tests/unit/raft/core/test_snapshots.py',
+            'test_agreed_snapshot_keeps_nothing_for_a_peer_that_may_be_restoring',
         ),
     ),
     Mutant(
