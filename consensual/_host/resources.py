@@ -4,6 +4,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,7 +55,7 @@ def measure_memory_use(root: Path = Path('/')) -> MemoryUse | None:
 
     virtual = resident = data = 0
     with suppress(OSError, ValueError):  # see proc_pid_statm(5)
-        fields = (root / 'proc/self/statm').read_text(encoding='ascii').split()
+        fields = _read(f'{root}/proc/self/statm').split()
         virtual, resident, _, _, _, data, _ = (int(pages) * PAGE_SIZE for pages in fields)
     uses = [(limit, resident) for limit in _cgroup_limits(root)]
     with suppress(OSError, ValueError):
@@ -75,7 +76,7 @@ def _cgroup_limits(root: Path) -> list[int]:
     it. The root is among the ancestors, so its limit is found, too.
     """
     try:
-        lines = (root / 'proc/self/cgroup').read_text(errors='surrogateescape').splitlines()
+        lines = os.fsdecode(_read(f'{root}/proc/self/cgroup')).splitlines()
     except OSError:
         return []
     limits: list[int] = []
@@ -83,32 +84,38 @@ def _cgroup_limits(root: Path) -> list[int]:
         controllers, _, path = line.partition(':')[2].partition(':')
         if controllers and 'memory' not in controllers.split(','):
             continue
-        group = Path(path.lstrip('/'))
-        for each in (group, *group.parents):
-            folder = root / 'sys/fs/cgroup' / controllers / each
-            limits += _limits_of_v1(folder) if controllers else _limits_of_v2(folder)
+        names = [f'{root}/sys/fs/cgroup/{controllers}', *filter(None, path.split('/'))]
+        folders = ['/'.join(names[:depth]) for depth in range(len(names), 0, -1)]
+        limits += _limits_of_v1(folders) if controllers else _limits_of_v2(folders)
     return limits
 
 
-def _limits_of_v1(folder: Path) -> Iterator[int]:
-    """Yield the limit of a cgroup, and the lowest of its ancestors.
+def _limits_of_v1(folders: list[str]) -> Iterator[int]:
+    """Yield the limits of a cgroup and its ancestors, whose folders are given innermost first.
 
     A container does not see the folders of its ancestors. ECS has the limit of a task there.
     """
-    with suppress(OSError, ValueError):
-        yield int((folder / 'memory.limit_in_bytes').read_bytes())
-    with suppress(OSError, ValueError):
-        for line in (folder / 'memory.stat').read_bytes().splitlines():
-            name, _, value = line.partition(b' ')
-            if name == b'hierarchical_memory_limit':
-                yield int(value)
+    for folder in folders:
+        with suppress(OSError, ValueError):
+            yield int(_read(f'{folder}/memory.limit_in_bytes'))
+        with suppress(OSError, ValueError):
+            _, _, rest = _read(f'{folder}/memory.stat').partition(b'hierarchical_memory_limit ')
+            yield int(rest.partition(b'\n')[0])
+            return  # that is the lowest limit of all ancestors
 
 
-def _limits_of_v2(folder: Path) -> Iterator[int]:
-    """Yield the limits of a cgroup: beyond them, the kernel kills a process, or throttles it."""
-    for name in 'memory.max', 'memory.high':
-        with suppress(OSError, ValueError):  # there is no such file, or it says 'max'
-            yield int((folder / name).read_bytes())
+def _limits_of_v2(folders: list[str]) -> Iterator[int]:
+    """Yield the limits of these cgroups: beyond them, the kernel kills or throttles a process."""
+    for folder in folders:
+        for name in 'memory.max', 'memory.high':
+            with suppress(OSError, ValueError):  # there is no such file, or it says 'max'
+                yield int(_read(f'{folder}/{name}'))
+
+
+def _read(path: str) -> bytes:
+    """Return a file's content. Each start of a node does this, and `pathlib` is much slower."""
+    with FileIO(path) as file:
+        return file.readall()
 
 
 def file_size_limit() -> int:

@@ -24,8 +24,12 @@ LIMIT, UNLIMITED = 16 << 20, 9223372036854771712
                 'memory/memory.stat': f'rss 4096\nhierarchical_memory_limit {LIMIT}\ntotal_rss 1',
             },
         ),
+        (
+            '4:memory:/a/b',
+            {'memory/a/b/memory.stat': 'rss 4096', 'memory/a/memory.limit_in_bytes': LIMIT},
+        ),
     ],
-    ids=['throttled', 'throttled ancestor', 'killed first', 'hidden ancestor'],
+    ids=['throttled', 'throttled ancestor', 'killed first', 'hidden ancestor', 'no statistics'],
 )
 def test_lowest_limit_of_all_cgroups_counts(
     cgroup: str, files: dict[str, int | str], tmp_path: Path

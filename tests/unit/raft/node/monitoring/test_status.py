@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 from yarl import URL
 
-from consensual.raft import MessageKind, NodeStatus
+from consensual.raft import MessageKind, Node, NodeStatus, communication
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
     HEARTBEAT,
@@ -195,3 +195,19 @@ async def test_slow_watcher_misses_old_changes_but_gets_the_latest() -> None:
                 break
         assert count <= 1024
         await statuses.aclose()  # type: ignore[attr-defined]
+
+
+async def test_status_is_not_built_while_nobody_watches() -> None:
+    reads = []
+
+    class CountingNode(Node):
+        @property
+        def status(self) -> NodeStatus:
+            reads.append(self.url)
+            return super().status
+
+    async with CountingNode.from_url(
+        'memory://a', sender=communication.Sender([], {}), processors={}
+    ) as node:
+        await node.solo()
+        assert reads == []
