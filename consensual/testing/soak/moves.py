@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from random import Random
 
 from consensual.testing.faults.fault import LEADER, Fault, find_running
-from consensual.testing.simulation.network import url_of
+from consensual.testing.simulation.names import url_of
 from consensual.testing.simulation.simulation import Simulation
 
 PATHS = '', '/v1', '/v2'

@@ -18,6 +18,7 @@ from consensual import ConsensualError
 from consensual.collections import Counter
 from consensual.testing import Simulation
 from consensual.testing.simulation import network
+from consensual.testing.simulation.names import url_of
 
 LINKS = {'instant': (0.0, 0.0), 'lan': (0.004, 0.005)}
 """The longest latency and the longest write, in seconds."""
@@ -175,7 +176,7 @@ def _start(simulation, *operations):
 
 
 def _perform(simulated, verb, *names):
-    node, urls = simulated.node, [*map(network.url_of, names)]
+    node, urls = simulated.node, [*map(url_of, names)]
     operations = node.operations
 
     async def restart():

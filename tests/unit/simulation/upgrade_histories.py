@@ -25,7 +25,8 @@ from consensual.raft.core import upgrades
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.versions import find_missing, has_all
 from consensual.testing.simulation.call import Call
-from consensual.testing.simulation.network import QUIET, LinkConditions, url_of
+from consensual.testing.simulation.names import url_of
+from consensual.testing.simulation.network import QUIET, LinkConditions
 from tests.unit.simulation.installations import VERSIONS, Version
 from tests.unit.simulation.mixed_cluster import NAMES, MixedCluster, RuleBroken
 from tests.unit.simulation.shops import PROGRAMS
