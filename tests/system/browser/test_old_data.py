@@ -86,10 +86,11 @@ async def test_events_and_rates_of_an_earlier_visit_do_not_look_current(browser:
 
     async with dashboard(browser, 'a') as (_, proxy):
         await until(lambda: text(browser, '#rate') == '0')
-        assert text(browser, '#events time').startswith('before ')
+        assert text(browser, '#events time') == 'earlier'
         proxy.fault = backdate
         await until(lambda: text(browser, '#rate') == '\N{EN DASH}')
-        assert re.fullmatch(f'before {DATE} {TIME}', text(browser, '#events time'))
+        tooltip = await evaluate(browser, 'all("#events time")[0].title')
+        assert re.fullmatch(f'before {DATE} {TIME}', tooltip)
 
 
 async def test_open_page_follows_a_node_that_is_rolled_back(browser: Chrome) -> None:
