@@ -7,7 +7,7 @@ import re
 import sys
 from pathlib import Path
 
-from consensual.cli.config import SETTINGS
+from consensual.cli.config import SECTIONS, SETTINGS
 
 PAGE = Path(__file__).parents[1] / 'docs' / 'reference' / 'cli.md'
 HEAD = '| option | meaning |\n|---|---|\n'
@@ -31,7 +31,8 @@ def main() -> None:
     """Write or check the table."""
     old = PAGE.read_text(encoding='utf-8')
     before, after = TABLE.split(old)
-    new = before + HEAD + ''.join(map(make_row, SETTINGS)) + after
+    rows = [make_row(name) for names in SECTIONS.values() for name in names]
+    new = before + HEAD + ''.join(rows) + after
     if '--check' not in sys.argv:
         PAGE.write_text(new, encoding='utf-8', newline='\n')
     elif new != old:

@@ -25,7 +25,7 @@ class Journal:
 
     @property
     def processors(self) -> Mapping[str, Processor]:
-        """The only command handler, `append`."""
+        """The only processor, `append`."""
         return {'append': self.commands.append}
 
     def reset(self) -> None:

@@ -1,0 +1,38 @@
+"""A mistake gets two lines: the error with a suggestion, and the help of the right command."""
+
+import pytest
+
+from tests.support.http.served_cluster import Output, run
+
+UNKNOWN = 'unrecognized arguments:'
+
+
+@pytest.mark.parametrize(
+    ('line', 'command', 'error'),
+    [
+        ('stauts', '', "unknown command 'stauts'; did you mean `status`?"),
+        ('remove', '', "unknown command 'remove'; did you mean `detach`?"),  # not `demote`
+        ('restore file', '', "unknown command 'restore'; did you mean `serve --restore`?"),
+        ('get key', '', "unknown command 'get'; did you mean `kv get`?"),
+        ('version', '', "unknown command 'version'; did you mean `--version`?"),
+        ('list', '', "unknown command 'list'"),
+        ('help stauts', '', "unknown command 'stauts'; did you mean `status`?"),
+        ('kv list', 'kv', "unknown command 'list'; did you mean `range`?"),
+        ('kv set a 1', 'kv', "unknown command 'set'; did you mean `put`?"),
+        ('jobs --qu mails lsit', 'jobs', "unknown command 'lsit'; did you mean `list`?"),
+        ('status --jsno', 'status', f'{UNKNOWN} --jsno; did you mean `--json`?'),
+        ('status --url secret', 'status', f'{UNKNOWN} --url; did you mean `--node`?'),
+        ('kv get a --url=secret', 'kv get', f'{UNKNOWN} --url; did you mean `--node`?'),
+        ('jobs --password secret', 'jobs', f'{UNKNOWN} --password'),
+        ('--node secret status', '', f'{UNKNOWN} --node; put options at the end'),
+        ('kv --text get a', 'kv', f'{UNKNOWN} --text; put options at the end'),
+        ('probe now', 'probe', f'{UNKNOWN} now'),
+        ('probe \x1b[2J', 'probe', rf'{UNKNOWN} \x1b[2J'),
+        ('kv get', 'kv get', 'the following arguments are required: KEY'),
+    ],
+)
+def test_mistake_gets_two_lines(line: str, command: str, error: str, capsys: Output) -> None:
+    program = f'consensual {command}'.strip()
+    assert run(*line.split()) == 2
+    expected = f'{program}: error: {error}\nRun `{program} --help` for usage.\n'
+    assert capsys.readouterr() == ('', expected)
