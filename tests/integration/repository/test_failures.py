@@ -25,7 +25,7 @@ def test_of_a_cluster(tmp_path):
 def test_report_has_the_name_the_error_and_the_last_lines_of_each_log(tmp_path):
     (tmp_path / 'test_it.py').write_text(FAILING_TEST, encoding='utf-8')
     arguments = '-p', 'tests.support.failures', f'--basetemp={tmp_path / "tmp"}'
-    done = run_python('-m', 'pytest', *arguments, folder=tmp_path, **NO_PLUGINS)
+    done = run_python('-m', 'pytest', *arguments, 'test_it.py', folder=tmp_path, **NO_PLUGINS)
     assert [line[3:] for line in done.stdout.splitlines() if line.startswith('!! ')] == [
         'FAILED test_it.py::test_of_a_cluster',
         'E       TimeoutError: no quorum',

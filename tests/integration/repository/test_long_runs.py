@@ -54,7 +54,8 @@ settings.register_profile('long', max_examples=321, database=None, print_blob=Fa
 
 
 def run_pytest(folder: Path, source: str, *arguments: str) -> str:
-    (folder / 'pytest.ini').write_text('[pytest]\nmarkers = long\n', encoding='utf-8')
+    settings = '[pytest]\nmarkers = long\ntestpaths = test_it.py\n'
+    (folder / 'pytest.ini').write_text(settings, encoding='utf-8')
     (folder / 'test_it.py').write_text(source, encoding='utf-8')
     plugins = '-p', 'tests.support.turns', '-p', 'tests.support.progress'
     options = '-q', '--override-ini=console_output_style=classic', *plugins, *arguments

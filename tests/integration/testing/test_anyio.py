@@ -63,5 +63,5 @@ async def test_race(run_both):
 def test_race_is_found_and_repeats_with_its_seed(tmp_path: Path) -> None:
     (tmp_path / 'test_race.py').write_text(TESTS, encoding='utf-8')
     line = 'PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -q -p anyio.pytest_plugin -W error'
-    done = run_shell(f'CONSENSUAL_TRACES=. {line}', tmp_path)
+    done = run_shell(f'CONSENSUAL_TRACES=. {line} test_race.py', tmp_path)
     assert '3 passed' in done.stdout, done.stdout

@@ -53,9 +53,25 @@ def run_test(name: str, folder: Path) -> str:
     code = f'import sys; sys.base_prefix = sys.base_exec_prefix = {str(link)!r}'
     (folder / 'sitecustomize.py').write_text(code, encoding='utf-8')
     (folder / 'test_it.py').write_text(TESTS, encoding='utf-8')
-    arguments = '-m', 'pytest', '--tb=line', '-p', 'consensual.testing.plugin', '-k', name
+    arguments = (
+        '-m',
+        'pytest',
+        '--tb=line',
+        '-p',
+        'consensual.testing.plugin',
+        f'test_it.py::{name}',
+    )
     path = f'{folder}{os.pathsep}{ROOT}'
     return run_python(*arguments, folder=folder, PYTHONPATH=path, **NO_PLUGINS).stdout
+
+
+def test_nested_run_imports_no_test_of_another_package(tmp_path: Path) -> None:
+    """The link brings the tests of all packages of this Python into the folder."""
+    (tmp_path / 'package').mkdir()
+    (tmp_path / 'package/test_foreign.py').write_text('open("imported", "x").close()', 'utf-8')
+    output = run_test('test_clock', tmp_path)
+    assert not (tmp_path / 'imported').exists(), output
+    assert ' 1 passed' in output
 
 
 def test_clock_of_a_command_is_named_but_not_that_of_a_log_record(tmp_path: Path) -> None:
