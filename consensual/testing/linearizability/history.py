@@ -44,7 +44,7 @@ class Returned:
 
 @dataclass(frozen=True, slots=True)
 class Raised:
-    """The operation was applied, but its handler raised an error with the message `text`.
+    """The operation was applied, but its processor raised an error with the message `text`.
 
     A model whose operations can raise returns a `Raised` as the output of a step.
     """
