@@ -2,16 +2,18 @@
 
 import argparse
 import statistics
+from collections import defaultdict
+from pathlib import Path
 
 from benchmarks import workers
 from benchmarks.durable import MODES
-from benchmarks.tables import describe_runs
+from benchmarks.tables import describe_runs, format_values
 
 NUMBERS = 1_000, 20_000, 100_000
 
 
 def main(arguments: list[str]) -> int:
-    """Run the benchmark and print a table; return the exit status."""
+    """Run the benchmark and print its tables; return the exit status."""
     parser = argparse.ArgumentParser(prog='python -m benchmarks memory', description=__doc__)
     parser.add_argument('--runs', type=int, default=3, help='runs of each measurement; default 3')
     parser.add_argument(
@@ -29,7 +31,18 @@ def main(arguments: list[str]) -> int:
         metavar='MODE',
         help=MODES,
     )
+    parser.add_argument(
+        '--original',
+        type=Path,
+        metavar='DIRECTORY',
+        help='also measure 0.2.3, from `pip install --target DIRECTORY consensual==0.2.3`',
+    )
     options = parser.parse_args(arguments)
+    if options.original and not (options.original / 'consensual-0.2.3.dist-info').is_dir():
+        parser.error(
+            f'{options.original} does not contain consensual 0.2.3. '
+            'Install it with `pip install --target DIRECTORY consensual==0.2.3`'
+        )
     print(f'In memory; {describe_runs(options.runs)}.\n')
     print('| mode | commands | per second | p50 µs | p99 µs | `@command` |')
     print('|---|' + '---:|' * 5, flush=True)
@@ -40,7 +53,28 @@ def main(arguments: list[str]) -> int:
                 nodes.append(workers.run('memory_node', mode, number))
                 objects.append(workers.run('memory_objects', mode, number))
             print_row(mode, number, nodes, objects)
+    print_steps(options.runs, options.original)
     return 0
+
+
+def print_steps(runs: int, original: Path | None) -> None:
+    """Print what forming a cluster and a lone command cost. The versions take turns."""
+    versions: dict[str, list[Path]] = {'current': []}
+    if original is not None:
+        versions['0.2.3'] = [original.resolve()]
+    samples = defaultdict(lambda: defaultdict(list))
+    for _ in range(runs):
+        for version, arguments in versions.items():
+            figures = workers.run('memory_steps', *arguments)
+            if 'error' in figures:
+                raise SystemExit(f'a run failed ({version}): {figures["error"]}')
+            for step, times in figures.items():
+                samples[step][version].append(times)
+    print('\n| step | version | CPU time, ms | elapsed time, ms |\n|---|---|---:|---:|')
+    for step, by_version in samples.items():
+        for version, times in by_version.items():
+            cells = ' | '.join(format_values(list(each)) for each in zip(*times, strict=True))
+            print(f'| {step} | {version} | {cells} |')
 
 
 def print_row(mode: str, number: int, nodes: list[dict], objects: list[dict]) -> None:
