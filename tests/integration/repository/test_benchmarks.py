@@ -154,6 +154,39 @@ def test_durable_benchmark_counts_each_command_of_a_batch(tmp_path: Path) -> Non
     assert min(figures['commands']) >= 640 > max(figures['syncs'])
 
 
+def run_memory_benchmark(*options: str | Path) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [
+            *(sys.executable, '-m', 'benchmarks', 'memory'),
+            *('--runs', '1', '--numbers', '64', '--modes', 'closed64', *options),
+        ],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=LIMIT,
+        check=False,
+    )
+
+
+@pytest.mark.more
+def test_memory_benchmark_prints_the_published_steps() -> None:
+    """Each has a CPU time and an elapsed time."""
+    result = run_memory_benchmark()
+    assert result.returncode == 0, result.stderr
+    row = re.compile(r'^\| (.+) \| current \| [\d.]+ \(.+\) \| [\d.]+ \(.+\) \|$', re.MULTILINE)
+    steps = row.findall(result.stdout)
+    assert len(steps) == 3
+    assert steps == row.findall(plot.RESULTS.read_text(encoding='utf-8'))
+
+
+@pytest.mark.more
+def test_memory_benchmark_refuses_a_directory_without_the_original(tmp_path: Path) -> None:
+    """Otherwise it would publish this library's figures as those of 0.2.3."""
+    result = run_memory_benchmark('--original', tmp_path)
+    assert result.returncode == 2
+    assert 'does not contain consensual 0.2.3' in result.stderr
+
+
 def run_waiting_benchmark(directory: Path, *options: str) -> dict[str, list[str]]:
     """Return the cells of its tables, by the first one of each row."""
     result = subprocess.run(
@@ -204,6 +237,26 @@ def test_waiting_benchmark_compares_with_the_lock_of_etcd(tmp_path: Path) -> Non
 def test_plot_shows_the_published_tables() -> None:
     drawn = plot.draw(plot.RESULTS.read_text(encoding='utf-8'))
     assert plot.PICTURE.read_text(encoding='utf-8') == drawn, 'run: python -m benchmarks.plot'
+
+
+def test_readme_has_the_published_figures() -> None:
+    """It rounds rates to hundreds, and latencies to a tenth of a millisecond."""
+    published = next(plot.read_tables(plot.RESULTS.read_text(encoding='utf-8')))
+    rows = {(row['load'], row['system'], row['caller']): row for row in published}
+
+    def rate(system: str, caller: str) -> str:
+        median = rows['256 writers', system, caller]['per second'].split()[0]
+        return f'{round(int(median.replace(",", "")), -2):,}/s'
+
+    def latency(system: str, caller: str) -> str:
+        return f'{float(rows["1 writer", system, caller]["p50 ms"].split()[0]):.1f} ms'
+
+    shown = next(plot.read_tables((ROOT / 'README.md').read_text(encoding='utf-8')))
+    assert [list(row.values())[1:] for row in shown] == [
+        [rate('serve', 'Client'), rate('etcd', GRPC)],
+        [rate('serve', GRPC), rate('etcd', GRPC)],
+        [latency('serve', 'Client'), latency('etcd', GRPC)],
+    ]
 
 
 def test_bars_of_the_plot_are_proportional_to_the_medians() -> None:
