@@ -156,6 +156,14 @@ def test_interrupted_soak_prints_how_to_continue(
     assert 'to continue: python -m consensual.testing soak --from-seed 12 --seeds 3' in output
 
 
+@pytest.mark.parametrize(('text', 'seconds'), [('1.5', 1.5), ('500ms', 0.5), ('1m', 60.0)])
+def test_seconds_take_a_unit(text: str, seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    plans = []
+    monkeypatch.setattr(__main__, 'run_plan', lambda plan: plans.append(plan) or Report(seeds=1))
+    assert main(['soak', '--seeds', '1', '--seconds', text]) == 0
+    assert [plan.seconds for plan in plans] == [seconds]
+
+
 def test_long_soak_reports_its_progress(capsys: Output, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(__main__, 'PROGRESS_INTERVAL', -1.0)  # report after each seed
     monkeypatch.setattr(__main__, 'run_plan', lambda _: Report(seeds=1))
@@ -172,8 +180,9 @@ def test_long_soak_reports_its_progress(capsys: Output, monkeypatch: pytest.Monk
         (['soak', '--seeds', '0'], 'argument --seeds: 0 is not a positive number'),
         (['soak', '--seeds', 'many'], "argument --seeds: invalid positive int value: 'many'"),
         (['soak', '--seconds', '-1'], 'argument --seconds: -1 is not a positive number'),
-        (['soak', '--seconds', 'inf'], 'argument --seconds: inf is not a positive number'),
-        (['soak', '--seconds', 'nan'], 'argument --seconds: nan is not a positive number'),
+        (['soak', '--seconds', 'inf'], "argument --seconds: invalid duration 'inf': use"),
+        (['soak', '--seconds', 'nan'], "argument --seconds: invalid duration 'nan': use"),
+        (['soak', '--seconds', '1w'], "argument --seconds: invalid duration '1w': use"),
         (['soak', '--from-seed', 'x'], "argument --from-seed: invalid int value: 'x'"),
         (['soak', '--traces', 'no-such-folder'], '--traces: no-such-folder is not a directory'),
         (['soak', '--minutes', '1'], 'unrecognized arguments: --minutes 1'),
