@@ -17,14 +17,19 @@ class ResumableGenerator(AsyncGenerator[Item, None]):
 
     step: returns the next item, or raises `StopAsyncIteration`. It must keep its position if it is
         cancelled. Closing the generator only drops this function, so it must need no other cleanup.
+    subject: what is watched, for the `repr`.
     """
 
-    def __init__(self, step: Callable[[], Awaitable[Item]]) -> None:
+    def __init__(self, step: Callable[[], Awaitable[Item]], subject: str = 'the status') -> None:
+        self._subject = subject
         self._step: Callable[[], Awaitable[Item]] | None = step  # None after the end
         self._has_started = False
         self._stepping_task: Task[Any] | None = None
         # `Task.cancel` returns before the task has left its step. The next step waits for that.
         self._lock = Lock()
+
+    def __repr__(self) -> str:
+        return f'<watch of {self._subject}{": ended" if self._step is None else ""}>'
 
     async def asend(self, value: object, /) -> Item:
         """Return the next item. As in a native generator, the first value must be None."""

@@ -7,7 +7,7 @@ from asyncio import CancelledError
 from collections.abc import Callable
 from math import inf
 
-from consensual._host.logs import describe_error
+from consensual._host.logs import describe_error, locate
 from consensual.raft.core.configuration import NodeId
 from consensual.raft.driver.apply.running import RunningHandler
 from consensual.raft.driver.problems import describe_unlisted_voter
@@ -148,7 +148,7 @@ class ProblemLog:
                 self._logger.warning(
                     '%s cannot log its problems, because node.problems() raises %s',
                     self._runtime.address.id,
-                    describe_error(error),
+                    describe_error(error) + locate(error),
                 )
             self._has_failed = True
             return
