@@ -12,6 +12,7 @@ from tests.support.pages import ROOT, apply_diff, blocks, write_file
 PAGES = [
     ROOT / 'README.md',
     ROOT / 'docs' / 'index.md',
+    ROOT / 'docs' / 'guides' / 'transport.md',
     *sorted((ROOT / 'docs' / 'tutorial').glob('*.md')),
 ]
 MISTAKE = """# mistake.py
@@ -24,7 +25,7 @@ async def put(numbers: Queue[int]) -> None:
 
 
 @pytest.mark.more
-def test_pyright_accepts_the_programs_of_readme_and_tutorial(tmp_path: Path) -> None:
+def test_pyright_accepts_the_programs_that_users_copy_first(tmp_path: Path) -> None:
     for page in PAGES:
         folder = tmp_path / page.stem
         folder.mkdir()
