@@ -20,8 +20,8 @@ from consensual.testing import (
     check,
     draw_schedule,
     schedule_faults,
-    settle,
 )
+from consensual.testing.invariants.liveness import check_recovery
 from tests.support.disk_losses import keeps_disks
 from tests.support.marks import seeds
 
@@ -105,7 +105,7 @@ def run_with_faults(seed: int, make_store: Callable[[], KeyValueStore]) -> tuple
         schedule_faults(simulation, draw_schedule(Random(seed), simulation.names, SECONDS))
         simulation.run(SECONDS)
         clients.stop()
-        settle(simulation)
+        check_recovery(simulation)
         return simulation.history, check(simulation.history, StoreModel())
 
 
@@ -175,7 +175,7 @@ def test_keys_expire_equally_on_all_nodes(seed: int) -> None:
         schedule_faults(simulation, [each for each in schedule if keeps_disks(each.fault)])
         simulation.run(SECONDS)
         clients.stop()
-        settle(simulation)
+        check_recovery(simulation)
         simulation.run(10.0)  # longer than all ttls except the one of `kept`
         members = [node for node in simulation.running if node.status.leader is not None]
         members[0].execute('put', {'key': 'last', 'value': 2}).result()

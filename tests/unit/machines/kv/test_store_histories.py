@@ -28,8 +28,8 @@ from consensual.testing import (
     draw_schedule,
     faults,
     schedule_faults,
-    settle,
 )
+from consensual.testing.invariants.liveness import check_recovery
 from tests.support.disk_losses import keeps_disks
 from tests.support.marks import seeds
 from tests.unit.machines.kv.sequential_store import IndexedStore, LogOfCommands, Written
@@ -186,7 +186,7 @@ def run_with_faults(
         watchers = [Watcher(simulation, prefix) for prefix in ('', 'a', '')]
         simulation.run(SECONDS)
         clients.stop()
-        settle(simulation)
+        check_recovery(simulation)
         # Wait until the last keys and leases have expired, and the watchers have seen that.
         simulation.run(LONGEST_TTL + 5.0)
         return find_errors(simulation, watchers)

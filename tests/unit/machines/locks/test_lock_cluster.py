@@ -20,8 +20,8 @@ from consensual.testing import (
     faults,
     models,
     schedule_faults,
-    settle,
 )
+from consensual.testing.invariants.liveness import check_recovery
 from tests.support.marks import seeds
 
 SECONDS = 20.0
@@ -92,7 +92,7 @@ def run_with_faults(seed: int, ttl: float, releases: float, action: str = 'acqui
         schedule_faults(simulation, schedule)
         simulation.run(SECONDS)
         clients.stop()
-        settle(simulation)
+        check_recovery(simulation)
         return simulation.history
 
 
