@@ -82,6 +82,14 @@ async def test_row_omits_only_what_a_problem_repeats(fields, note, terminal, cap
     assert capsys.readouterr().out.splitlines()[2].endswith(f'0  {note}')
 
 
+async def test_table_of_a_local_cluster_fits_80_columns(terminal: Any, capsys: Output) -> None:
+    terminal(columns=80)
+    async with cluster_served(2) as (node, _):
+        assert await consensual('status', '--node', node.url) == 0
+    _, *rows = capsys.readouterr().out.splitlines()
+    assert [len(row) <= 80 for row in rows] == [True] * 3
+
+
 async def test_status_prints_whole_lines_to_a_pipe(
     capsys: Output, monkeypatch: pytest.MonkeyPatch
 ) -> None:
