@@ -33,10 +33,13 @@ class UnixSender(raft.Sender):
 
 
 class UnixReceiver(raft.Receiver):
-    is_running = False
-
     def __init__(self, node: raft.Endpoint) -> None:
         self._node = node
+        self._server: asyncio.Server | None = None
+
+    @property
+    def is_running(self) -> bool:
+        return self._server is not None
 
     async def start(self) -> None:
         path = self._node.url.path
@@ -44,12 +47,11 @@ class UnixReceiver(raft.Receiver):
             await call(path, b'')
             raise (RuntimeError if self.is_running else OSError)(f'{path} is already in use')
         self._server = await asyncio.start_unix_server(self._handle, path)
-        self.is_running = True
 
     async def stop(self) -> None:
-        if self.is_running:
+        if self._server is not None:
             self._server.close()
-            self.is_running = False
+            self._server = None
 
     async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(raft.ConsensualError, OSError, ValueError):  # no reply
