@@ -13,6 +13,8 @@ The rest is for Python, and for the copies of the data that snapshots and the lo
 
 from dataclasses import dataclass
 
+from consensual._protocol_versions import STORE_QUOTA
+
 REQUEST_UNITS = 32
 """The size of one memory budget for requests is the memory limit divided by this number."""
 
@@ -131,7 +133,7 @@ class MemoryPlan:
 
     def store_quota(self, protocol_version: int) -> int:
         """Return the automatic quota of the key-value store while that version is active."""
-        copies = STORE_DIVISOR_IN_PROTOCOL_3 if protocol_version == 3 else STORE_DIVISOR
+        copies = STORE_DIVISOR_IN_PROTOCOL_3 if protocol_version == STORE_QUOTA else STORE_DIVISOR
         beside_reserve = (self.limit - STORE_RESERVE) // copies
         fitting = min(beside_reserve, self.limit // STORE_DIVISOR_FOR_WHOLE_MEMORY)
         return min(max(fitting, MIN_QUOTA), MAX_STORE_QUOTA)

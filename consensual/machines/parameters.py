@@ -8,6 +8,7 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from consensual._protocol_versions import EPOCHS
 from consensual.raft.errors import InvalidParameters
 from consensual.raft.interfaces import Context
 from consensual.raft.records import first_number as first_number_of
@@ -92,6 +93,6 @@ def first_number(context: Context) -> int:
 
     See `raft.core.epochs`. The offset is 0 until protocol version 2 is active.
     """
-    if context.protocol_version < 2:
+    if context.protocol_version < EPOCHS:
         return 0
     return first_number_of(context.term)

@@ -18,7 +18,7 @@ RETAINED = (
         'expired_keys_stay_in_old_logs',
         Edit(
             STORE,
-            'if context.protocol_version < 2:\n                self._delete_all',
+            'if context.protocol_version < LIMITED_EXPIRY:\n                self._delete_all',
             'if False:\n                self._delete_all',
         ),
         'a log of an earlier release leads to the same state',
@@ -54,7 +54,7 @@ RETAINED = (
     ),
     Mutant(
         'overtakes_commands_beside_release_2',
-        Edit(RESULTS, 'or self._protocol_version >= 3:', 'or True:'),
+        Edit(RESULTS, 'or self._protocol_version >= ACKNOWLEDGED_GAPS:', 'or True:'),
         'a leader gives a node of release 2 no cause to apply a command twice',
         0,
         killed_by=(

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from consensual._protocol_versions import REPLICAS
 from consensual.raft.core.log import Entry, Founding, Reconfiguration
 from consensual.raft.core.membership import PROMOTION_PATIENCE
 from consensual.raft.core.messages import (
@@ -21,7 +22,7 @@ from consensual.raft.core.messages import (
     TimeoutNow,
     WriteInProgress,
 )
-from consensual.raft.core.versions import RELEASE, REPLICAS, Program
+from consensual.raft.core.versions import RELEASE, Program
 from tests.support.core import Core, follower_core
 from tests.support.core_values import (
     ELECTION_TIMEOUT,
