@@ -20,7 +20,7 @@ from benchmarks.host import file_system
 from benchmarks.network_systems import GRPC, Etcd
 from benchmarks.tables import Figures, Ratio, describe_runs, format_values, print_ratios
 from benchmarks.waiting_systems import Clusters, Stores, ZooKeeper, run_jobs, run_together
-from consensual.raft.built_in import RENEW_LEASES
+from consensual.raft.commands.built_in import RENEW_LEASES
 
 PARTS = ('idle', 'latency', 'cost', 'locks', 'jobs')
 

@@ -20,8 +20,8 @@ from consensual.etcd.errors import UNKNOWN, EtcdError
 from consensual.etcd.responses import without_defaults
 from consensual.etcd.streams import Send
 from consensual.raft import Stored
+from consensual.raft.large_state.spool import Spool
 from consensual.raft.records import chunks_of
-from consensual.raft.spool import Spool
 
 CHUNK_SIZE = 1 << 15
 """Bytes of the file in each message. `RouteLimits` never rejects a message this small."""

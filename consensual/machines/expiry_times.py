@@ -7,7 +7,7 @@ from collections.abc import Generator
 from itertools import takewhile
 from math import inf
 
-from consensual.raft.sorted_keys import SortedKeys
+from consensual.raft.large_state.sorted_keys import SortedKeys
 
 STEP = 1024
 """Number of keys that `ExpiryTimes.build` adds before it yields."""

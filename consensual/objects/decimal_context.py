@@ -19,7 +19,7 @@ from typing import Any
 from msgspec import Struct, json
 
 from consensual._host.logs import get_logger
-from consensual.raft.handlers import HandlerCall, current_handler
+from consensual.raft.commands.handlers import HandlerCall, current_handler
 
 logger = get_logger()
 

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import Struct, json, to_builtins
 
 from consensual.objects.codec.arguments import split_flag
-from consensual.raft.backup_contents import BackupContents
+from consensual.raft.admin.backup_contents import BackupContents
 from consensual.raft.schedule.state import Timer
 
 JsonObject = dict[str, Any]

@@ -18,8 +18,8 @@ from consensual._net.limits import ATTACH_LIMIT, SEND_TIMEOUT
 from consensual._net.messages import access_denied, timeout_of, write_chunk
 from consensual._net.route_limits import reserve_backup
 from consensual.raft import Stored
+from consensual.raft.large_state.spool import Spool
 from consensual.raft.records import chunks_of
-from consensual.raft.spool import Spool
 
 READ_TIMEOUT = 30.0
 """Seconds to wait until the node has applied all earlier commands. The client may choose less.

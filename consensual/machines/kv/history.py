@@ -23,7 +23,7 @@ from math import inf
 from typing import Any, NamedTuple
 
 from consensual.machines.kv.quota import ITEM_SIZE
-from consensual.raft.sorted_keys import SortedKeys
+from consensual.raft.large_state.sorted_keys import SortedKeys
 
 SET_RETENTION = '@retention'
 """The command that sets the `Retention`. It needs `Operations.administer`."""

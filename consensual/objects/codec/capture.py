@@ -31,7 +31,7 @@ from consensual.objects.codec.forms import (
 from consensual.objects.codec.records import Record
 from consensual.objects.codec.rules import CURRENT, Rules
 from consensual.objects.decimal_context import FindContext, run_in
-from consensual.raft.chunks import (
+from consensual.raft.large_state.chunks import (
     SIZE,
     STEP,
     Batches,
@@ -87,7 +87,7 @@ class StateCopier(Copier[T]):
     ) -> Any:
         """Return a value as JSON types, the same for equal values in all processes.
 
-        A large value is returned as one of the lazy classes of `raft.chunks`.
+        A large value is returned as one of the lazy classes of `raft.large_state.chunks`.
 
         place: where the value is in its attribute, for error messages.
 

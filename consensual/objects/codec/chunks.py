@@ -18,7 +18,7 @@ from consensual.objects.codec.forms import Form
 from consensual.objects.codec.inspection import attributes_of, is_cached
 from consensual.objects.codec.records import Record
 from consensual.objects.codec.unions import Union
-from consensual.raft.chunks import SIZE
+from consensual.raft.large_state.chunks import SIZE
 from consensual.raft.schema.types import MARKS
 
 Found = TypeVar('Found')

@@ -19,6 +19,7 @@ from consensual._host import timeouts
 from consensual._host.logs import escape, shorten
 from consensual._host.randomness import token_hex
 from consensual.raft.errors import InvalidAddress, InvalidMessage, ReceiverUnavailable
+from consensual.raft.guards.validation import address_of, url_of
 from consensual.raft.interfaces import Endpoint, MessageKind
 from consensual.raft.one_way import packets
 from consensual.raft.one_way.inbox import Inbox
@@ -33,7 +34,6 @@ from consensual.raft.one_way.link import (
 )
 from consensual.raft.one_way.packets import ERROR, MISSING, REPLY, Message, Packet
 from consensual.raft.one_way.reassembly import Reassembly
-from consensual.raft.validation import address_of, url_of
 
 ROUND_SIZE = 100_000
 """Bytes of one round, rounded up to whole pieces. Larger rounds overflow a UDP socket's buffer, and

@@ -64,10 +64,10 @@ def _replacements(chunk_size: int, random: Random) -> dict[str, object]:
     return {
         'raft.core.snapshot_data.CHUNK_SIZE': chunk_size,
         'raft.records.SnapshotData.CHUNK_SIZE': chunk_size,
-        'raft.spool.CHUNK_SIZE': chunk_size,
-        'raft.spool.STREAMED_SIZE': chunk_size,
-        'raft.spool.disk_usage': disk_usage,
-        'raft.driver.snapshot_streams.MAX_BACKLOG': 4 * chunk_size,
+        'raft.large_state.spool.CHUNK_SIZE': chunk_size,
+        'raft.large_state.spool.STREAMED_SIZE': chunk_size,
+        'raft.large_state.spool.disk_usage': disk_usage,
+        'raft.driver.runtime.snapshot_streams.MAX_BACKLOG': 4 * chunk_size,
         'storage.sqlite.schema.PIECE_BYTES': chunk_size,
         'storage.sqlite.reader.STREAMED_SIZE': chunk_size,
         'storage.sqlite.writer.CACHED_CHUNKS': 0,  # the cache would hide a missing row

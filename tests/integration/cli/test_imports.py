@@ -17,6 +17,6 @@ def test_short_command_loads_neither_the_core_nor_the_store(line):
     done = run_python('-c', LIST_MODULES, *line.split(), '--node', free_url())
     status, *modules = done.stdout.splitlines()[-1].split()
     assert status == '3', done.stderr
-    of_a_node = 'raft.driver', 'raft.core.state', 'raft.handlers', 'machines.kv.store'
+    of_a_node = 'raft.driver', 'raft.core.state', 'raft.commands.handlers', 'machines.kv.store'
     unneeded = *of_a_node, 'cli.serve', 'cli.config'
     assert not {f'consensual.{name}' for name in unneeded} & {*modules}

@@ -67,7 +67,11 @@ UNREACHED = (
     ),
     Mutant(
         'other_url_is_no_problem',
-        Edit('driver/problems.py', 'is not None and state.may_be_unreachable:', 'is False:'),
+        Edit(
+            'driver/monitoring/problems.py',
+            'is not None and state.may_be_unreachable:',
+            'is False:',
+        ),
         'a node that nobody has reached reports the problem `url` (design §4)',
         0,
         killed_by=(NODE_TESTS, 'test_members_that_have_all_moved_name_both_urls_and_the_procedure'),
@@ -105,7 +109,11 @@ UNREACHED = (
 STARTED = (
     Mutant(
         'leader_pauses_while_a_member_waits',
-        Edit('driver/reports.py', 'awaits_activation=self.is_awaited', 'awaits_activation=False'),
+        Edit(
+            'driver/monitoring/reports.py',
+            'awaits_activation=self.is_awaited',
+            'awaits_activation=False',
+        ),
         'a leader asks for the versions at once if a member waits (design §4)',
         0,
         killed_by=(

@@ -4,7 +4,7 @@ from tests.integration.mutants.mutant import Edit, Mutant
 
 ELECTION, TERMS = 'core/election.py', 'core/terms.py'
 QUORUM, STATE, DURABILITY = 'core/quorum.py', 'core/state.py', 'core/durability.py'
-REPLICATION, RUNTIME = 'core/replication.py', 'driver/runtime.py'
+REPLICATION, RUNTIME = 'core/replication.py', 'driver/runtime/runtime.py'
 
 ELECTIONS = (
     Mutant(

@@ -148,14 +148,14 @@ CONTRADICTED = (
     ),
     _tested(
         'starts_again_with_overwritten_entries_applied',
-        Edit('driver/runtime.py', 'elif self.state.conflict and not', 'elif False and not'),
+        Edit('driver/runtime/runtime.py', 'elif self.state.conflict and not', 'elif False and not'),
         NEW_NODE,
         'test_start_after_an_overwrite_without_commands_asks_for_a_new_node',
         NODE_TESTS,
     ),
     _tested(
         'node_that_left_cannot_start_again',
-        Edit('driver/runtime.py', ' and not has_left(self.state):', ':'),
+        Edit('driver/runtime/runtime.py', ' and not has_left(self.state):', ':'),
         KEEPS,
         'test_node_that_left_can_continue_alone_with_its_writes',
         NODE_TESTS,

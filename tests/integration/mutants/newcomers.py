@@ -2,7 +2,7 @@
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-RULE = 'driver/missing_code.py'
+RULE = 'driver/runtime/missing_code.py'
 TESTS = 'tests/unit/raft/node/membership/test_missing_code.py'
 
 NEWCOMERS = (

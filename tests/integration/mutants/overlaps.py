@@ -17,7 +17,7 @@ OVERLAPS = (
     _tested(
         'turns_nest',
         Edit(
-            'driver/runtime.py',
+            'driver/runtime/runtime.py',
             'section.run_when_free(self._context.run, self._run_turn)',
             'section.run(self._context.copy().run, self._run_turn)',
         ),
@@ -26,7 +26,7 @@ OVERLAPS = (
     ),
     _tested(
         'solo_starts_inside_a_turn',
-        Edit('driver/runtime.py', 'while section.is_entered:', 'while False:'),
+        Edit('driver/runtime/runtime.py', 'while section.is_entered:', 'while False:'),
         'solo_inside_a_turn_starts_after_that_turn',
         NESTED,
     ),

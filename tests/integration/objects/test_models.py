@@ -16,8 +16,8 @@ from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.comparison import FEW
 from consensual.objects.codec.defaults import default_of
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.chunks import SIZE
 from consensual.raft.errors import InvalidParameters, NotInUse
+from consensual.raft.large_state.chunks import SIZE
 from consensual.raft.schema.compatibility import find_missing
 from tests.support.objects.clusters import output_of
 from tests.support.objects.holders import Replica, check_all_ways, exactly, make_holder

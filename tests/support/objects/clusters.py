@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from consensual import BlockingCluster, Cluster
 from consensual._handles.locks.legacy import LegacyLocks
 from consensual._handles.locks.strategy import PREFIX
-from consensual.raft.handlers import describe
+from consensual.raft.commands.handlers import describe
 from tests.support.objects.stock import Stock
 
 PEERS = ['memory://a', 'memory://b', 'memory://c']

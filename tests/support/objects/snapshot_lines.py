@@ -7,7 +7,6 @@ from typing import Any
 from consensual.objects.codec.capture import StateCopier
 from consensual.objects.codec.comparison import Comparison
 from consensual.objects.codec.rules import rules_of
-from consensual.raft.chunks import Divided
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.core.versions import RELEASE
 from consensual.raft.driver.apply.snapshot_codec import (
@@ -17,6 +16,7 @@ from consensual.raft.driver.apply.snapshot_codec import (
     session_lines,
     without_steps,
 )
+from consensual.raft.large_state.chunks import Divided
 
 
 def write(type_: Any, value: Any, *, protocol: int = RELEASE) -> list[bytes]:

@@ -13,7 +13,7 @@ from selenium.webdriver import Chrome
 
 from consensual import Cluster
 from consensual.collections import Cron, Queue, Schedule, Semaphore
-from consensual.raft.built_in import OPEN_LEASE
+from consensual.raft.commands.built_in import OPEN_LEASE
 from consensual.testing.free_ports import free_url
 from tests.support.browser import NEEDS_BROWSER
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture

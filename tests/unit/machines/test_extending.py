@@ -13,8 +13,13 @@ import pytest
 from consensual import Client, InvalidParameters, ProcessorFailed
 from consensual.machines import KeyValueStore, Lock
 from consensual.raft import RELEASE
+from consensual.raft.commands.handlers import (
+    collect_processors,
+    describe,
+    find_added_commands,
+    handler_of,
+)
 from consensual.raft.core.versions import smallest
-from consensual.raft.handlers import collect_processors, describe, find_added_commands, handler_of
 from consensual.raft.schema.compatibility import commands_of
 from tests.support.http.client_clusters import ServedCluster
 from tests.support.objects.clusters import LIMIT, use_protocol

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from consensual.raft.sorted_keys import SPLIT, SortedKeys
+from consensual.raft.large_state.sorted_keys import SPLIT, SortedKeys
 from tests.support.marks import seeds
 
 KEYS = st.text(alphabet='ab\0é', max_size=3)

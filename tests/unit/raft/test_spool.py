@@ -10,7 +10,7 @@ from zlib import crc32
 import pytest
 
 from consensual.raft.core.snapshot_data import CHUNK_SIZE, STREAMED_SIZE
-from consensual.raft.spool import DataReader, Spool
+from consensual.raft.large_state.spool import DataReader, Spool
 from consensual.storage import SQLiteStorage
 
 DATA = Random(0).randbytes(2 * STREAMED_SIZE + 7)
@@ -47,7 +47,7 @@ def test_data_is_complete_if_the_disk_fails_in_the_middle(
     spool = Spool(tmp_path)
     spool.append(DATA)
     spool.flush()
-    monkeypatch.setattr('consensual.raft.spool.disk_usage', fail)
+    monkeypatch.setattr('consensual.raft.large_state.spool.disk_usage', fail)
     assert bytes(spool.collect([DATA]).data) == DATA + DATA
     assert 'keeping a snapshot in memory' in caplog.text
 
@@ -63,6 +63,6 @@ async def test_spool_does_not_take_the_space_that_the_storage_needs(
     needed, _ = storage.measure_disk()
     await storage.close()
     usage = SimpleNamespace(free=needed - CHUNK_SIZE)
-    monkeypatch.setattr('consensual.raft.spool.disk_usage', lambda _: usage)
+    monkeypatch.setattr('consensual.raft.large_state.spool.disk_usage', lambda _: usage)
     assert bytes(Spool(tmp_path).collect(3 * [DATA]).data) == 3 * DATA
     assert 'keeping a snapshot in memory' in caplog.text

@@ -8,9 +8,9 @@ from typing import Any
 
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import Context
+from consensual.raft.commands.handlers import handler_of
 from consensual.raft.core.versions import find_incompatible
 from consensual.raft.errors import ProgramOutdated
-from consensual.raft.handlers import handler_of
 from consensual.raft.schema.compatibility import commands_of
 from consensual.testing.linearizability.history import NotDone, outcome_of
 from consensual.testing.simulation.call import Call

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from consensual.raft import Node
+from consensual.raft.commands.handlers import Outcome
 from consensual.raft.core import reads, replication
 from consensual.raft.core.state import State
 from consensual.raft.driver.apply.entries import EntryCommands
 from consensual.raft.errors import NoLeader, StorageCorrupted
-from consensual.raft.handlers import Outcome
 from consensual.testing import Simulation, settle
 from consensual.testing.simulation.disk import Disk
 from tests.unit.simulation.ledger import broken_invariants

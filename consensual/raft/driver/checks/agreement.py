@@ -16,7 +16,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct, json
 
-from consensual.raft.built_in import PREFIX
+from consensual.raft.commands.built_in import PREFIX
 from consensual.raft.core.configuration import Incarnation, Member
 from consensual.raft.core.log import Log, is_marker
 

@@ -8,7 +8,7 @@ from tests.support.objects.clusters import output_of
 PROGRAM = """
 import gc, threading, warnings, weakref
 from consensual._host.forked_job import ForkedJob
-from consensual.raft.spool import Spool
+from consensual.raft.large_state.spool import Spool
 
 warnings.simplefilter('ignore')
 gc.disable()

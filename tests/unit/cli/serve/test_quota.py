@@ -18,9 +18,9 @@ from consensual.machines.kv.alarms import SET_ALARM
 from consensual.machines.kv.history import Retention
 from consensual.machines.kv.quota import SET_QUOTA
 from consensual.raft import Gauge, Problem
-from consensual.raft.driver import reports
+from consensual.raft.admin.quota import INTERVAL, QuotaKeeper
+from consensual.raft.driver.monitoring import reports
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
-from consensual.raft.quota import INTERVAL, QuotaKeeper
 from tests.support.cluster import NodeCluster, join
 from tests.support.http.serving import Open
 from tests.support.objects.clusters import use_protocol

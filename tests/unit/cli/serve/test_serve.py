@@ -16,7 +16,7 @@ from consensual.cli.serve.main import load_state_machine
 from consensual.machines import KeyValueStore
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import keep_prepared
-from consensual.raft.regular_verification import verify_regularly
+from consensual.raft.admin.regular_verification import verify_regularly
 from consensual.testing.free_ports import free_url
 from tests.support.cluster import NodeCluster, url_of
 from tests.support.http.served_cluster import nodes_served
@@ -117,7 +117,7 @@ async def test_node_with_data_ignores_the_peers_of_a_restore(
     ('function', 'work'),
     [
         ('consensual.cli.serve.main.join_or_create_cluster', 'joining a cluster'),
-        ('consensual.raft.duties.verify_regularly', 'comparing the states'),
+        ('consensual.raft.admin.duties.verify_regularly', 'comparing the states'),
         ('consensual.objects.preparation.keep_prepared', 'preparing the object'),
     ],
 )

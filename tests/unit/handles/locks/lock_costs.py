@@ -7,7 +7,7 @@ import pytest
 
 from consensual._handles.locks.strategy import PREFIX
 from consensual.objects import Cluster
-from consensual.raft.handlers import admit
+from consensual.raft.commands.handlers import admit
 
 
 async def seconds_to_acquire(cluster: Cluster[object], *, ttl: float = 10.0) -> float:

@@ -10,7 +10,7 @@ import pytest
 from consensual.machines import lock
 from consensual.objects import Cluster
 from consensual.objects.backend import NodeBackend
-from consensual.raft.built_in import RENEW_LEASES
+from consensual.raft.commands.built_in import RENEW_LEASES
 from consensual.raft.errors import InvalidParameters, Overloaded, ProcessorFailed
 from tests.support.cluster import Network
 from tests.support.marks import in_virtual_time

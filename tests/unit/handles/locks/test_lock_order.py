@@ -11,8 +11,8 @@ import pytest
 from consensual._handles.locks.strategy import PREFIX
 from consensual.machines import Lock
 from consensual.objects import Cluster
-from consensual.raft.built_in import END_LEASE, OPEN_LEASE
 from consensual.raft.calls.lease_holder import LeaseHolder
+from consensual.raft.commands.built_in import END_LEASE, OPEN_LEASE
 from tests.support.driven import DrivenMachine
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import lock_without_lease, three_nodes

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from consensual import Node
 from consensual._handles.locks.strategy import ACQUIRE
 from consensual.objects import Cluster
-from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
+from consensual.raft.commands.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.errors import InvalidParameters, LockLost, NodeStopped, NotMember
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import one_node, three_nodes, use_protocol

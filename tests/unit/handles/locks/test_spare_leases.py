@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from consensual import LeaseLost, NodeStopped
-from consensual.raft.built_in import OPEN_LEASE
 from consensual.raft.calls.lease_holder import LeaseHolder
+from consensual.raft.commands.built_in import OPEN_LEASE
 from consensual.testing import Simulation
 from tests.support.objects.clusters import one_node
 from tests.support.objects.shelf import Shelf, in_virtual_time, start

@@ -13,8 +13,8 @@ import pytest
 
 from consensual import InvalidParameters
 from consensual.machines import KeyValueStore, Lock
+from consensual.raft.commands.handlers import handler_of
 from consensual.raft.errors import ConsensualError, NotInUse, UnknownAction
-from consensual.raft.handlers import handler_of
 from tests.support.objects.clusters import use_protocol
 from tests.unit.handles.locks.scene import Scene, intercept
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from consensual import BulkCall, ClusterError, OutcomeUnknown, with_timeout
-from consensual.raft.handlers import Outcome
+from consensual.raft.commands.handlers import Outcome
 from consensual.testing import Simulation
 from tests.support.objects.shelf import in_virtual_time
 from tests.unit.handles.bank import Bank

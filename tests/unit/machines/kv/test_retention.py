@@ -188,7 +188,7 @@ def test_replica_from_any_snapshot_trims_like_the_original(
 def test_page_at_an_earlier_revision_is_what_a_read_returned_then(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr('consensual.raft.sorted_keys.SPLIT', 4)
+    monkeypatch.setattr('consensual.raft.large_state.sorted_keys.SPLIT', 4)
     random, store = Random(seed), present_store()
     keys, present, pages = [f'{number:02}' for number in range(40)], set[str](), list[Any]()
     for _ in range(300):

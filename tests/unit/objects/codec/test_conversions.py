@@ -22,8 +22,8 @@ from consensual.objects.codec.comparison import FEW, Comparison
 from consensual.objects.codec.defaults import default_of
 from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.chunks import SIZE, is_deferred
 from consensual.raft.errors import InvalidParameters
+from consensual.raft.large_state.chunks import SIZE, is_deferred
 from tests.support.objects.holders import Replica, check_all_ways, exactly
 from tests.support.objects.snapshot_lines import read, write
 

@@ -21,8 +21,8 @@ from consensual.objects.codec.comparison import FEW, Comparison
 from consensual.objects.codec.exact_types import ExactTypes
 from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.chunks import is_deferred, join
 from consensual.raft.core.versions import Program
+from consensual.raft.large_state.chunks import is_deferred, join
 from tests.support.objects.snapshot_lines import write
 
 T = TypeVar('T')

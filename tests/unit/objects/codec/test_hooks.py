@@ -17,8 +17,8 @@ from consensual.objects import command, query
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
+from consensual.raft.commands.handlers import text_for_log
 from consensual.raft.errors import InvalidParameters
-from consensual.raft.handlers import text_for_log
 from tests.support.objects.holders import Replica
 from tests.support.objects.machines import apply
 from tests.support.work import count_calls

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft.chunks import SIZE
+from consensual.raft.large_state.chunks import SIZE
 from tests.support.objects.holders import Replica, check_all_ways
 
 pytestmark = pytest.mark.parametrize(

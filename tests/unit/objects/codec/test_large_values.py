@@ -15,8 +15,8 @@ from msgspec import Meta, Struct, json
 from consensual.objects.codec.capture import LEVELS, StateCopier
 from consensual.objects.codec.comparison import FEW, Comparison
 from consensual.objects.codec.rules import RULES
-from consensual.raft.chunks import is_deferred, join
 from consensual.raft.driver.checks.digest import compute_digest
+from consensual.raft.large_state.chunks import is_deferred, join
 from tests.support.objects.snapshot_lines import count_steps, read, write
 
 MANY = 3 * FEW

@@ -21,8 +21,8 @@ from consensual import (
     query,
 )
 from consensual._parts import find_method
+from consensual.raft.commands.parameters import SIZE_LIMIT
 from consensual.raft.errors import LeaseLost, NoLeader, ProcessorFailed
-from consensual.raft.parameters import SIZE_LIMIT
 from consensual.testing.free_ports import free_url
 from tests.support.objects.clusters import one_node, three_nodes, use_protocol
 

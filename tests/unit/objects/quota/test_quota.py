@@ -12,7 +12,7 @@ from consensual import Cluster, command, context, direct, prepare, with_timeout
 from consensual._host.resources import MemoryUse
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import Gauge
-from consensual.raft.driver import reports
+from consensual.raft.driver.monitoring import reports
 from consensual.raft.errors import InvalidParameters, Overloaded, ProcessorFailed
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import PEERS, one_node, three_nodes, use_protocol

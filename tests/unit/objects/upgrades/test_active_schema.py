@@ -12,9 +12,9 @@ import pytest
 
 from consensual.objects import command
 from consensual.objects.machine import SET_INITIAL_STATE, ObjectMachine
+from consensual.raft.commands.handlers import text_for_log
 from consensual.raft.core.versions import Program
 from consensual.raft.errors import InvalidParameters, NotInUse
-from consensual.raft.handlers import text_for_log
 from consensual.raft.schema.compatibility import activate_schema, describe_names
 from tests.unit.objects.upgrades.versioned_log import apply, log
 

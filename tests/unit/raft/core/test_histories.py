@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from consensual.machines.kv.history import SET_RETENTION
 from consensual.machines.kv.quota import SET_QUOTA
-from consensual.raft.built_in import RUN_DUE
+from consensual.raft.commands.built_in import RUN_DUE
 from consensual.raft.core.command_batches import pack
 from consensual.raft.core.events import DeadlineReached, ResetRequested, SoloRequested
 from consensual.raft.core.log import DOWNTIME, MARKER_SESSION, Command, Entry, NoOp, OpenSession

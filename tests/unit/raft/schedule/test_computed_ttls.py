@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from consensual.raft.built_in import OPEN_LEASE, RENEW_LEASES
 from consensual.raft.calls.lease_holder import LeaseHolder
+from consensual.raft.commands.built_in import OPEN_LEASE, RENEW_LEASES
 from tests.support.heap import only_new_objects
 from tests.support.marks import in_virtual_time
 from tests.support.objects.shelf import Shelf

@@ -10,8 +10,8 @@ import pytest
 import pytest_asyncio
 
 from consensual import LeaseLost, NodeStopped, NoLeader, NotInUse, OutcomeUnknown, UnknownAction
-from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.calls.lease_holder import LeaseHolder
+from consensual.raft.commands.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.schedule import state
 from consensual.testing import Process, VirtualClock
 from tests.support.marks import in_virtual_time, needs_virtual_time

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from consensual.raft import CommandHandler, MessageKind, Node
-from consensual.raft.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES, RUN_DUE
 from consensual.raft.calls.lease_holder import COMMAND_TIMEOUT, RELEASE_TIMEOUT
+from consensual.raft.commands.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES, RUN_DUE
 from consensual.raft.driver.background.expiry import MAX_BURST
 from consensual.raft.errors import InvalidParameters, LeaseLost, NodeStopped, Overloaded
 from consensual.raft.schedule import state

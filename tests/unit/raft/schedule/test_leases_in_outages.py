@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyValueStore, Lock
-from consensual.raft.built_in import OPEN_LEASE
+from consensual.raft.commands.built_in import OPEN_LEASE
 from consensual.raft.errors import LeaseLost
 from tests.support.marks import in_virtual_time
 from tests.unit.raft.schedule.agenda import Agendas, agendas

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from consensual.raft import CommandHandler, Context
-from consensual.raft.built_in import END_LEASE, MAX_SECONDS, RUN_DUE
+from consensual.raft.commands.built_in import END_LEASE, MAX_SECONDS, RUN_DUE
 from consensual.raft.core.versions import RELEASE, Program
 from consensual.raft.errors import (
     InvalidParameters,

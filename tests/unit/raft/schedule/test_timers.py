@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from consensual.raft import CommandHandler, Context
-from consensual.raft.built_in import RUN_DUE
+from consensual.raft.commands.built_in import RUN_DUE
 from consensual.raft.driver.background.expiry import CLOCK_INTERVAL, MAX_BURST
 from consensual.raft.errors import InvariantViolated, NotInUse, ProcessorFailed
 from consensual.raft.records import Program

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from consensual.raft.commands.parameters import SIZE_LIMIT
 from consensual.raft.errors import ClusterForming, TooLarge
-from consensual.raft.parameters import SIZE_LIMIT
 from consensual.testing import Simulation, settle
 from tests.support.adder import Adder
 from tests.unit.simulation.ledger import broken_invariants

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft import parameters
+from consensual.raft.commands import parameters
 from consensual.raft.errors import InvalidParameters
 from tests.support.work import count_calls
 

@@ -6,8 +6,8 @@ from zlib import crc32
 
 import pytest
 
+from consensual.raft.commands.handlers import Outcome, failure_of
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
-from consensual.raft.handlers import Outcome, failure_of
 
 
 def sum_of(outcome, protocol=3):

@@ -8,7 +8,7 @@ import pytest
 
 from consensual import Node, __version__
 from consensual.raft import MessageKind, communication
-from consensual.raft.driver.reports import IDLE_TIME
+from consensual.raft.driver.monitoring.reports import IDLE_TIME
 from consensual.storage import SQLiteStorage
 from tests.support.cluster import NodeCluster, lose_reply
 from tests.support.marks import in_virtual_time

@@ -7,13 +7,13 @@ from typing import Any
 from zlib import crc32
 
 from consensual.raft import Entry, Snapshot
+from consensual.raft.commands.handlers import Outcome
 from consensual.raft.core.configuration import Configuration
 from consensual.raft.core.log import Command, OpenSession, Reconfiguration
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.driver.apply.applier import Applier
 from consensual.raft.driver.apply.snapshot_codec import encode_copy, join_lines, session_lines
 from consensual.raft.errors import ConsensualError
-from consensual.raft.handlers import Outcome
 
 
 class WordList:

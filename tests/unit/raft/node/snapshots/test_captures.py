@@ -22,7 +22,8 @@ from yarl import URL
 
 from consensual._host import scheduling
 from consensual.machines import KeyValueStore
-from consensual.raft import Node, communication, regular_verification
+from consensual.raft import Node, communication
+from consensual.raft.admin import regular_verification
 from consensual.raft.driver.apply import capture
 from consensual.raft.errors import NodeStopped, SnapshotFailed
 from tests.support.waiting import until

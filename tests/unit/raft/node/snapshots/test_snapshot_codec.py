@@ -18,6 +18,7 @@ from hypothesis import example, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
+from consensual.raft.commands.handlers import Outcome
 from consensual.raft.core.log import Command
 from consensual.raft.core.sessions import Session, Sessions
 from consensual.raft.driver.apply.snapshot_codec import (
@@ -30,7 +31,6 @@ from consensual.raft.driver.apply.snapshot_codec import (
 )
 from consensual.raft.driver.checks.digest import compute_digest
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed, SnapshotFailed
-from consensual.raft.handlers import Outcome
 from tests.support.ids import readable
 from tests.unit.raft.node.snapshots.nested_values import surround
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from consensual.raft import MessageKind
-from consensual.raft.driver import snapshot_streams
+from consensual.raft.driver.runtime import snapshot_streams
 from consensual.raft.errors import OutcomeUnknown, ProcessorFailed
 from consensual.storage import MemoryStorage
 from tests.support.cluster import ELECTION_TIMEOUT, HEARTBEAT, cut, delay, urls_of

@@ -7,8 +7,8 @@ from typing import Any
 
 from msgspec import json
 
-from consensual.raft.chunks import Batches, Divided
 from consensual.raft.interfaces import MachineHooks
+from consensual.raft.large_state.chunks import Batches, Divided
 
 
 class Words:

@@ -10,7 +10,7 @@ from yarl import URL
 
 from consensual.raft import MessageKind, Node, Receiver, ReceiverUnavailable, Sender, communication
 from consensual.raft.core.state import Settings
-from consensual.raft.driver.peers import PeerClient
+from consensual.raft.driver.runtime.peers import PeerClient
 from consensual.raft.errors import ConsensualError
 from tests.support.cluster import (
     ELECTION_TIMEOUT,

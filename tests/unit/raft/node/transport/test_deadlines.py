@@ -11,8 +11,8 @@ from msgspec.structs import fields
 from consensual.raft import MessageKind
 from consensual.raft.core.log import Command
 from consensual.raft.core.messages import Propose, Route
-from consensual.raft.driver.deadlines import Deadlines
-from consensual.raft.driver.peers import PeerClient
+from consensual.raft.driver.runtime.deadlines import Deadlines
+from consensual.raft.driver.runtime.peers import PeerClient
 from consensual.raft.errors import BulkFailed, OutcomeUnknown
 from consensual.raft.sansio import REQUEST_TYPES
 from tests.support.cluster import (

@@ -9,7 +9,7 @@ import pytest
 
 from consensual import http
 from consensual.raft import MessageKind, communication
-from consensual.raft.driver.peers import has_reliable_links
+from consensual.raft.driver.runtime.peers import has_reliable_links
 from consensual.raft.errors import LeadershipLost
 from tests.support.cluster import (
     ELECTION_TIMEOUT,

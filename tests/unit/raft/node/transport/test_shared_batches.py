@@ -12,7 +12,7 @@ from consensual.raft.core.log import Command, Entry
 from consensual.raft.core.message_codec import to_msgpack
 from consensual.raft.core.messages import AppendEntries, Route
 from consensual.raft.core.state import Settings
-from consensual.raft.driver import peers
+from consensual.raft.driver.runtime import peers
 
 
 def request_for(peer: str, cluster: str, term: int, previous: int, count: int) -> AppendEntries:

@@ -17,7 +17,7 @@ from consensual.raft.core.bootstrap import QUIET_START, reason_for_silence
 from consensual.raft.core.configuration import Member, NodeId
 from consensual.raft.core.messages import GetReport, Reply, Request
 from consensual.raft.core.quorum import has_quorum
-from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.runtime.runtime import RaftRuntime
 
 INTERVAL = 5.0
 """Seconds between two messages, and before the first one."""

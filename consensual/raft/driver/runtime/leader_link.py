@@ -10,7 +10,7 @@ from math import inf
 
 from consensual.raft.core.election import has_live_leader
 from consensual.raft.core.state import State
-from consensual.raft.driver.peers import PeerClient
+from consensual.raft.driver.runtime.peers import PeerClient
 from consensual.raft.overview import Problem
 
 REPORT_TIME = 10.0

@@ -20,7 +20,7 @@ from consensual.raft.core.configuration import Member
 from consensual.raft.core.messages import GetReport, Reply, Request
 from consensual.raft.core.quorum import has_quorum
 from consensual.raft.driver.apply.component import Component
-from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.runtime.runtime import RaftRuntime
 
 
 class Drain(Component):

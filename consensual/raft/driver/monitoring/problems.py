@@ -24,10 +24,10 @@ from consensual.raft.core.roles import Follower, Leader
 from consensual.raft.core.routing import was_voter
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.apply.failures import ChangedPast
-from consensual.raft.driver.status import NodeStatus
+from consensual.raft.driver.monitoring.status import NodeStatus
+from consensual.raft.guards.validation import id_of, is_among
 from consensual.raft.interfaces import MeasuredStorage, SnapshotStreaming, Storage, WatchedStorage
 from consensual.raft.overview import Gauge, Problem
-from consensual.raft.validation import id_of, is_among
 
 LOW_DISK = 1 << 29
 """A disk counts as almost full below this many free bytes, or below twice the snapshot size."""

@@ -22,7 +22,7 @@ from consensual.raft.core.snapshot_transfer import UnreadChunk
 from consensual.raft.core.state import State
 from consensual.raft.errors import StorageCorrupted, StorageError
 from consensual.raft.interfaces import Storage, streaming_of
-from consensual.raft.spool import Spool
+from consensual.raft.large_state.spool import Spool
 
 MAX_BACKLOG = 1 << 23
 """Maximum bytes of an incoming snapshot that are buffered in memory, waiting to be written."""

@@ -22,7 +22,7 @@ from consensual.raft.core.quorum import has_quorum
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.transfer import best_successor
 from consensual.raft.driver.apply.component import Component
-from consensual.raft.driver.runtime import RaftRuntime
+from consensual.raft.driver.runtime.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError, TransferFailed
 
 RETRY_DELAY = 0.05

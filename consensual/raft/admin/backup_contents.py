@@ -7,15 +7,15 @@ from zlib import crc32
 from msgspec import MsgspecError
 from msgspec.structs import replace
 
+from consensual.raft.commands.handlers import Outcome, describe
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.core.snapshot_data import chunks_of
 from consensual.raft.core.versions import Program, extend, protocol_version_of
 from consensual.raft.driver.apply import snapshot_codec
 from consensual.raft.errors import InvalidParameters, StorageCorrupted
-from consensual.raft.handlers import Outcome, describe
 from consensual.raft.interfaces import StateMachine
-from consensual.raft.spool import DataReader
+from consensual.raft.large_state.spool import DataReader
 
 
 class BackupContents:

@@ -1,0 +1,1 @@
+"""What `Cluster`, `serve` and the command line add to a `Node`, for its operators."""

@@ -1,0 +1,1 @@
+"""What a command is: its handler, its parameters, and its conditional form."""

@@ -1,0 +1,1 @@
+"""What a node shows of itself: status, metrics, problems and reports."""

@@ -1,0 +1,1 @@
+"""Turns of the core, and the I/O that they cause. Start with `runtime`."""

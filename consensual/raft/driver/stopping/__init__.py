@@ -1,0 +1,1 @@
+"""What a node does before it shuts down. Start with `steps`."""

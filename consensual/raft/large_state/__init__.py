@@ -1,0 +1,1 @@
+"""Containers and files that handle a large state without a long pause or a copy."""
