@@ -94,9 +94,9 @@ OUTCOMES = (
     Mutant(
         'leaving_replica_waits',
         Edit(
-            'driver/lifecycle.py',
-            'await self._leave(run)',
-            'await self._leave(run); await self._finish_commands(run)',
+            'driver/stopping/steps.py',
+            'await _leave(run)',
+            'await _leave(run); await _finish_commands(run)',
         ),
         'a replica that has left stops at once, or it would join again',
         0,

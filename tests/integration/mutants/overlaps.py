@@ -32,7 +32,7 @@ OVERLAPS = (
     ),
     _tested(
         'shutdown_starts_inside_a_turn',
-        Edit('driver/lifecycle.py', 'await _until_turn_ends(run.runtime)', 'pass'),
+        Edit('driver/run.py', 'await _until_turn_ends(self.runtime)', 'pass'),
         'storage_gets_no_call_during_a_write',
         NESTED,
     ),

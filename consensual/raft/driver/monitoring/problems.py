@@ -20,7 +20,7 @@ from consensual.raft.core.messages import Reason
 from consensual.raft.core.progress import SLOW_AFTER
 from consensual.raft.core.quorum import has_quorum
 from consensual.raft.core.replication import find_failure
-from consensual.raft.core.roles import Follower, Leader
+from consensual.raft.core.roles import Leader
 from consensual.raft.core.routing import was_voter
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.apply.failures import ChangedPast
@@ -135,30 +135,6 @@ def check_timers(name: str, missing: Iterable[str]) -> Iterator[Problem]:
             'stop when the timer is due.',
             'Restore the command until its last timer has run, or cancel those timers.',
         )
-
-
-def explain_lost_leadership(state: State, former: Leader) -> str:
-    """Return a warning if a stall has just cost this node its leadership; '' otherwise.
-
-    A stall alone is no reason to warn: nodes on one event loop stall together, and elect nobody.
-    """
-    is_handover = former.transfer is not None or former.handover_deadline is not None
-    if is_handover or not isinstance(state.role, Follower):
-        return ''
-    settings = state.settings
-    # Estimate the stall as the time since the last heartbeat. If the node has already sent its
-    # overdue heartbeats, that time is too short, so also check `last_stall`.
-    pause = state.now - (former.heartbeat_deadline - settings.heartbeat)
-    if former.last_stall is not None:
-        start, end = former.last_stall
-        if state.now - end < settings.election_timeout - settings.heartbeat:
-            pause = max(pause, end - start)
-    if pause <= settings.election_timeout:
-        return ''
-    return (
-        f'{state.id} lost leadership after sending no heartbeat for {pause:.1f} s: its event loop '
-        'was blocked, or its process was paused. See "Frequent elections" in the manual'
-    )
 
 
 def _check_split(state: State) -> Iterator[Problem]:

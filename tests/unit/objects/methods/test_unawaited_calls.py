@@ -22,7 +22,7 @@ from consensual import (
 from consensual.collections import Counter, Set
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import CommandHandler
-from consensual.raft.calls.waiting import CONDITIONAL
+from consensual.raft.commands.conditional import CONDITIONAL
 from consensual.raft.errors import ProcessorFailed, WaitingInsideProcessor
 from consensual.testing import Simulation
 from tests.support.cluster import make_nodes, urls_of

@@ -5,6 +5,7 @@ import pytest
 from consensual.raft.core.configuration import Member
 from consensual.raft.driver.handover import decisions
 from consensual.raft.driver.handover.decisions import PingResult, Position, Symptoms, VoterReport
+from consensual.raft.driver.monitoring.reports import is_overdue
 
 A, B, C, D = (Member(id=name, url=f'memory://{name}', incarnation=name) for name in 'abcd')
 THREE = ((A, B, C),)
@@ -114,8 +115,8 @@ def test_each_handover_doubles_the_wait_up_to_a_minute(handovers, seconds):
 
 
 def test_timer_is_overdue_after_thirty_seconds():
-    assert not decisions.is_overdue(100, 130)
-    assert decisions.is_overdue(100, 131)
+    assert not is_overdue(100, 130)
+    assert is_overdue(100, 131)
 
 
 @pytest.mark.parametrize(

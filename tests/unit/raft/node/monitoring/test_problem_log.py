@@ -6,7 +6,7 @@ import logging
 import pytest
 
 from consensual.raft import Node, Problem
-from consensual.raft.problem_log import log_problems
+from consensual.raft.admin.duties import log_problems
 from consensual.storage import MemoryStorage
 from tests.support.cluster import NodeCluster, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
