@@ -28,7 +28,7 @@ from consensual.etcd.errors import (
 from consensual.etcd.responses import alarms_of
 from consensual.etcd.streams import OpenRequests, Send
 from consensual.raft.errors import ConsensualError
-from consensual.raft.guards.validation import is_among
+from consensual.raft.guards.urls import is_among
 
 LEADERLESS_TIMEOUT = 3.0
 """Seconds without a leader after which the calls of clients that require one are ended or rejected.

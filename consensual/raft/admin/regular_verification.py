@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from consensual._host.logs import SafeLogger
 from consensual.raft.errors import ConsensualError, SnapshotUnsupported
-from consensual.raft.guards.validation import is_among
+from consensual.raft.guards.urls import is_among
 
 if TYPE_CHECKING:
     from consensual.raft.node import Node

@@ -19,7 +19,7 @@ from consensual._host import timeouts
 from consensual._host.logs import escape, shorten
 from consensual._host.randomness import token_hex
 from consensual.raft.errors import InvalidAddress, InvalidMessage, ReceiverUnavailable
-from consensual.raft.guards.validation import address_of, url_of
+from consensual.raft.guards.urls import address_of, url_of
 from consensual.raft.interfaces import Endpoint, MessageKind
 from consensual.raft.one_way import packets
 from consensual.raft.one_way.inbox import Inbox

@@ -25,7 +25,7 @@ from consensual.raft.core.routing import was_voter
 from consensual.raft.core.state import Settings, State
 from consensual.raft.driver.apply.failures import ChangedPast
 from consensual.raft.driver.monitoring.status import NodeStatus
-from consensual.raft.guards.validation import id_of, is_among
+from consensual.raft.guards.urls import id_of, is_among
 from consensual.raft.interfaces import MeasuredStorage, SnapshotStreaming, Storage, WatchedStorage
 from consensual.raft.overview import Gauge, Problem
 

@@ -7,7 +7,7 @@ import pytest
 from consensual import Client, Cluster
 from consensual.cli.urls import node_url
 from consensual.http import Sender
-from consensual.raft.guards.validation import address_of
+from consensual.raft.guards.urls import address_of
 
 READERS: dict[str, Callable[[str], object]] = {
     'node': address_of,

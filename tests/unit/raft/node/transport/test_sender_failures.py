@@ -7,7 +7,7 @@ import pytest
 
 from consensual.raft import ReceiverUnavailable
 from consensual.raft.errors import NodeUnreachable, SnapshotFailed
-from consensual.raft.guards.validation import hide_credentials
+from consensual.raft.guards.redaction import hide_credentials
 from tests.support.cluster import NodeCluster, answer, fail, hang
 from tests.support.marks import in_virtual_time
 

@@ -1,0 +1,46 @@
+"""Checks the arguments that are numbers of seconds, and has the default timeouts."""
+
+from datetime import timedelta
+from math import inf
+
+from consensual.raft.errors import InvalidParameters
+from consensual.raft.interfaces import current_handler
+
+CHANGE_TIMEOUT = 30.0
+"""Default timeout of calls that attach or detach nodes, in seconds."""
+
+VERIFICATION_TIMEOUT = 300.0
+"""Default timeout for the comparison of the states of all members, in seconds.
+
+A state with a million objects can take a minute. The wait for a silent member ends much earlier.
+"""
+
+
+def check_timeout(timeout: float, name: str = 'timeout') -> float:
+    """Return the timeout, in seconds, if it is finite and above 0.
+
+    Raises `InvalidParameters` otherwise.
+    """
+    try:
+        if 0 < timeout < inf:
+            return timeout
+    except TypeError:  # for example, a string from an environment variable
+        if isinstance(timeout, timedelta):
+            raise InvalidParameters(ask_for_seconds(name, timeout)) from None
+    raise InvalidParameters(f'invalid {name} {timeout!r}: pass a finite number above 0, in seconds')
+
+
+def refuse_timedelta(name: str, seconds: object) -> None:
+    """Raise `TypeError` for a `timedelta`, before an operator raises a more obscure one.
+
+    Inside a command, this does nothing: its error is stored, and must be that of earlier releases.
+    """
+    if isinstance(seconds, timedelta) and not hasattr(seconds, '__float__'):
+        call = current_handler.get()
+        if call is None or not call.is_active:
+            raise TypeError(ask_for_seconds(name, seconds))
+
+
+def ask_for_seconds(name: str, duration: timedelta) -> str:
+    """Return the message for a `timedelta` where a number is required."""
+    return f'invalid {name} {duration!r}: pass seconds, with .total_seconds()'
