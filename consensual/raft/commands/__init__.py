@@ -1,1 +1,1 @@
-"""What a command is: its handler, its parameters, and its conditional form."""
+"""What a command is: its processor, its parameters, and its conditional form."""

@@ -54,7 +54,7 @@ RETAINED = (
     ),
     Mutant(
         'overtakes_commands_beside_release_2',
-        Edit(RESULTS, 'or self._protocol_version >= ACKNOWLEDGED_GAPS:', 'or True:'),
+        Edit(RESULTS, 'or self._protocol_version >= ACKNOWLEDGED_GAPS', 'or True'),
         'a leader gives a node of release 2 no cause to apply a command twice',
         0,
         killed_by=(
