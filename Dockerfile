@@ -6,6 +6,7 @@ RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-de
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /consensual
 COPY requirements*.txt ./
+COPY requirements requirements
 COPY .ci/environment.py .ci/requirements*.txt .ci/
 RUN python .ci/environment.py requirements-tests.txt
 COPY . .
@@ -14,6 +15,7 @@ ENTRYPOINT ["./run-tests.sh"]
 FROM python:3.13-slim AS serve
 WORKDIR /consensual
 COPY requirements.txt setup.py pyproject.toml README.md LICENSE ./
+COPY requirements requirements
 COPY consensual consensual
 # hadolint ignore=DL3013
 RUN python -m pip install --no-cache-dir '.[serve]'

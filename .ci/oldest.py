@@ -24,7 +24,7 @@ STEPS = {
         'tests/unit/raft/node/lifecycle/test_construction.py',
         'tests/unit/raft/node/commands/test_parameters.py',
     ),
-    'setup.py': (
+    'requirements/*.txt': (
         'tests/integration/http',
         'tests/unit/etcd/json_api',
         'tests/unit/http',
@@ -49,8 +49,8 @@ def main() -> int:
     locked = LOCK.read_text(encoding='utf-8')
     tools = [re.search(f'^{name}==.*$', locked, re.MULTILINE)[0] for name in TOOLS]
     status = 0
-    for name, tests in STEPS.items():
-        text = (ROOT / name).read_text(encoding='utf-8')
+    for pattern, tests in STEPS.items():
+        text = ''.join(path.read_text(encoding='utf-8') for path in sorted(ROOT.glob(pattern)))
         oldest = [f'{name}=={version}' for name, version in re.findall(r'([\w-]+)>=([\d.]+)', text)]
         # The tests import only some of the files, so compiling all of them would waste time.
         install_packages(FOLDER, '--no-compile', *tools, *oldest)

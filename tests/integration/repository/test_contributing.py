@@ -1,6 +1,7 @@
 """The pages for contributors are correct: file names, commands, issue forms and CI workflows."""
 
 import re
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -17,10 +18,11 @@ COMMANDS = re.findall(r'^    (\S.*)$', CONTRIBUTING, re.MULTILINE)
 FORMS = sorted((ROOT / '.github' / 'ISSUE_TEMPLATE').glob('[!c]*.yml'))  # all but config.yml
 REQUIREMENTS = [
     path
-    for folder in (ROOT, ROOT / '.ci')
-    for path in folder.glob('requirements*.txt')
+    for pattern in ('requirements*.txt', 'requirements/*.txt', '.ci/requirements*.txt')
+    for path in ROOT.glob(pattern)
     if 'lock' not in path.name
 ]
+PYPROJECT = tomllib.loads((ROOT / 'pyproject.toml').read_text(encoding='utf-8'))
 RENEW = '.ci/environment.py --renew'
 """The command that updates .ci/requirements-lock.txt."""
 
@@ -60,10 +62,9 @@ def test_ci_runs_the_test_script_on_all_supported_versions() -> None:
     job = load_yaml(ROOT / '.github' / 'workflows' / 'ci.yml')['jobs']['tests']
     assert './run-tests.sh --more' in [step.get('run') for step in job['steps']]
     versions = job['strategy']['matrix']['python']
-    setup = (ROOT / 'setup.py').read_text(encoding='utf-8')
-    assert f"python_requires='>={versions[0]}'" in setup
-    minors = [int(version.removeprefix('3.')) for version in versions]
-    assert f'range({minors[0]}, {minors[-1] + 1})' in setup
+    project = PYPROJECT['project']
+    assert project['requires-python'] == f'>={versions[0]}'
+    assert re.findall(r'Python :: (3\.\d+)', '\n'.join(project['classifiers'])) == versions
 
 
 @pytest.mark.parametrize('name', ['ci.yml', 'newest.yml'])
@@ -99,12 +100,17 @@ def test_ci_tests_the_django_backend() -> None:
     assert 'django_backend' in (ROOT / test).read_text(encoding='utf-8')
 
 
-def test_oldest_versions_are_the_same_in_all_files() -> None:
-    """`.ci/oldest.py` reads only two of them."""
-    text = '\n'.join(path.read_text('utf-8') for path in (*REQUIREMENTS, ROOT / 'setup.py'))
-    names = [name for name, _ in set(re.findall(r'([\w-]+)>=([\d.]+)', text))]
+def test_oldest_version_of_each_dependency_is_stated_once() -> None:
+    text = '\n'.join(path.read_text('utf-8') for path in REQUIREMENTS)
+    names = re.findall(r'^([\w-]+)\S*[>~]=', text, re.MULTILINE)
     assert 'aiohttp' in names
     assert [name for name in set(names) if names.count(name) > 1] == []
+
+
+def test_tests_have_the_packages_that_a_build_requires() -> None:
+    """`pyproject.toml` cannot take these from a file."""
+    installed = (ROOT / '.ci/requirements-tests-more.txt').read_text(encoding='utf-8').split()
+    assert set(PYPROJECT['build-system']['requires']) <= set(installed)
 
 
 def test_lock_file_has_a_version_for_each_requirement() -> None:
