@@ -7,7 +7,7 @@ import pytest
 from tests.support.history import check_out, package_of, run_with
 from tests.support.pages import ROOT
 
-WITHOUT_PAID_ORDERS = '5b797fb9'
+WITHOUT_PAID_ORDERS = '0.15'
 
 SHOP = """
 import asyncio, os, runpy, sys

@@ -30,7 +30,7 @@ def transcribe(cases: list[Any], code: Path, folder: Path) -> Any:
 
 
 def test_texts_and_schemas_are_those_of_release_3(tmp_path: Path) -> None:
-    release = package_of('4b12062a')
+    release = package_of('0.6')
     cases: list[Any] = [
         [annotation.format(name), [value.format(each)], [], protocol]
         for name, values in AWKWARD.items()
@@ -71,7 +71,7 @@ def test_texts_and_schemas_are_those_of_release_3(tmp_path: Path) -> None:
 
 
 def test_texts_and_schemas_are_those_of_release_4(tmp_path: Path) -> None:
-    release = package_of('cd2ade7b')
+    release = package_of('0.7')
     leaves = AWKWARD | {'IPv6Address': ["IPv6Address('::ffff:127.0.0.1')"]}
     cases: list[Any] = [[name, [each], [], 4] for name, values in leaves.items() for each in values]
 

@@ -19,9 +19,9 @@ pytestmark = [
 RUNS = [
     pytest.param(None, id='0'),
     *(pytest.param(None, id=str(run), marks=pytest.mark.long) for run in range(1, 10)),
-    pytest.param('3b92fbe1', id='earlier'),
+    pytest.param('0.16', id='earlier'),
 ]
-"""The commit that the other nodes run, or None for the present one."""
+"""The version that the other nodes run, or None for the present one."""
 
 
 def member(url, directory, peers, code):
@@ -46,10 +46,10 @@ async def running(programs, *later):
         yield
 
 
-@pytest.mark.parametrize('commit', RUNS)
-async def test_each_disk_can_be_replaced_as_soon_as_the_last_node_is_ready(commit, tmp_path):
+@pytest.mark.parametrize('version', RUNS)
+async def test_each_disk_can_be_replaced_as_soon_as_the_last_node_is_ready(version, tmp_path):
     urls = free_urls(3)
-    code = code_of(commit) if commit else PRESENT
+    code = code_of(version) if version else PRESENT
     old = [member(url, tmp_path / 'old', urls, code) for url in urls]
     new = [member(url, tmp_path / 'new', urls, PRESENT) for url in urls]
     async with running(old, *new):
@@ -61,11 +61,11 @@ async def test_each_disk_can_be_replaced_as_soon_as_the_last_node_is_ready(commi
         await check_write(new[0], 2, 3)
 
 
-@pytest.mark.parametrize('commit', RUNS)
+@pytest.mark.parametrize('version', RUNS)
 @pytest.mark.parametrize('size', [3, 5])
-async def test_two_nodes_can_leave_on_the_same_signal(size, commit, tmp_path):
+async def test_two_nodes_can_leave_on_the_same_signal(size, version, tmp_path):
     urls = free_urls(size)
-    code = code_of(commit) if commit else PRESENT
+    code = code_of(version) if version else PRESENT
     leaving = [member(url, tmp_path, urls, PRESENT) for url in urls[:2]]
     staying = [member(url, tmp_path, urls, code) for url in urls[2:]]
     async with running([*leaving, *staying]):

@@ -16,10 +16,10 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 NODE = sys.executable, '-m', 'tests.integration.processes.slow_restorer'
 
 
-@pytest.mark.parametrize('commit', [None, 'a1349ec7'], ids=['present', 'older follower'])
-async def test_one_snapshot_is_enough(tmp_path, commit):
+@pytest.mark.parametrize('version', [None, '0.22'], ids=['present', 'older follower'])
+async def test_one_snapshot_is_enough(tmp_path, version):
     urls = free_urls(3)
-    codes = PRESENT, PRESENT, PRESENT if commit is None else code_of(commit)
+    codes = PRESENT, PRESENT, PRESENT if version is None else code_of(version)
     programs = [
         Program([*NODE, url, tmp_path / f'{url.port}.db'], environment=code)
         for url, code in zip(urls, codes, strict=True)

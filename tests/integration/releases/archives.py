@@ -3,8 +3,8 @@
 import tarfile
 from pathlib import Path
 
-from tests.integration.releases.inventory import read_releases
 from tests.integration.releases.write import archive_of
+from tests.support.history import read_releases
 
 RELEASES = {number: it for number, it in read_releases().items() if 'data' in it}
 

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio
 
 
 async def test_jobs_in_flight_outlast_kills_a_rollback_and_the_activation(tmp_path: Path) -> None:
-    old = code_of('26908d80')
+    old = code_of('0.14')
     urls = free_urls(3)
     flags = '--state-machine', f'{exports.__name__}:Exports'
     nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=flags) for it in urls]

@@ -19,7 +19,7 @@ pytestmark = [
 
 
 async def test_cron_is_added_in_a_rolling_upgrade(tmp_path: Path) -> None:
-    old = code_of('3c3dd240')
+    old = code_of('0.11')
     urls = free_urls(3)
     command = sys.executable, reports.__file__, tmp_path / 'data'
     first, second, third = nodes = [Program([*command, it, *urls], environment=old) for it in urls]

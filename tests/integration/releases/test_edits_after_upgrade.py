@@ -19,7 +19,7 @@ def flags_of(edits):
 @pytest.mark.asyncio
 @pytest.mark.long
 async def test_no_order_is_lost_in_an_upgrade_a_rollback_and_three_edits(tmp_path):
-    old = code_of('47d1b329')
+    old = code_of('0.17')
     urls = free_urls(3)
     nodes = [
         Process(it, tmp_path / str(it.port), environment=old, flags=flags_of(0)) for it in urls

@@ -4,10 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.releases.inventory import read_releases
-from tests.support.history import ROOT, package_of, run_with
+from tests.support.history import ROOT, package_of, read_releases, run_with
 
-WITH_PEERS = [it['commit'] for number, it in read_releases().items() if number and 'commit' in it]
+WITH_PEERS = [it['version'] for number, it in read_releases().items() if number and 'commit' in it]
 
 PROGRAM = """
 import asyncio, sys
@@ -45,8 +44,8 @@ asyncio.run(main(Path(sys.argv[1])))
 """
 
 
-@pytest.mark.parametrize('commit', WITH_PEERS)
-def test_node_and_cluster_apply_their_first_call(commit: str, tmp_path: Path) -> None:
-    earlier = package_of(commit)
+@pytest.mark.parametrize('version', WITH_PEERS)
+def test_node_and_cluster_apply_their_first_call(version: str, tmp_path: Path) -> None:
+    earlier = package_of(version)
     assert run_with(earlier, '-c', PROGRAM, tmp_path).split() == ['None', '1', '1']
     assert run_with(ROOT, '-c', PROGRAM, tmp_path).split() == ['None', '2', '2']

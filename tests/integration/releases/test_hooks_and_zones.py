@@ -28,7 +28,7 @@ def zones(tmp_path):
 @pytest.mark.long
 async def test_no_booking_is_lost_with_a_stricter_hook_and_new_zone_data(tmp_path, zones):
     old_zones, new_zones = zones
-    old, present = code_of('50fc1213') | old_zones, PRESENT | old_zones
+    old, present = code_of('0.18') | old_zones, PRESENT | old_zones
     urls = free_urls(3)
     flags = flags_of('Clinic')
     nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=flags) for it in urls]

@@ -11,11 +11,11 @@ from consensual.raft.core.versions import RELEASE
 from tests.integration.releases.inventory import (
     Inventory,
     find_needs_of_activation,
-    read_releases,
     subtract,
     sum_up,
     take_inventory,
 )
+from tests.support.history import read_releases
 
 RELEASES = read_releases()
 PRESENT = take_inventory()
@@ -26,6 +26,10 @@ def test_list_ends_with_the_release_in_development() -> None:
     assert [*RELEASES] == [*range(len(RELEASES))]
     assert all({'commit', 'data'} <= release.keys() for release in released)
     assert in_development['protocol'] == RELEASE
+
+
+def test_each_release_has_a_version_of_its_own() -> None:
+    assert len({release['version'] for release in RELEASES.values()}) == len(RELEASES)
 
 
 def test_release_keeps_the_protocol_version_or_has_the_next_one() -> None:

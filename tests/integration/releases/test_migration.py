@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from consensual.collections import Queue
-from tests.integration.releases.archives import RELEASES, unpack
+from tests.integration.releases.archives import unpack
 from tests.integration.releases.shop import Shop
 from tests.integration.releases.states import open_shop
 from tests.support.objects.migrating import back_up, migrate, restored, start
@@ -42,7 +42,7 @@ async def test_queue_of_release_4_is_converted(tmp_path):
         for job in state['jobs'].values():
             job['item'] = int(job['item'])
 
-    code = code_of(RELEASES[4]['commit'])
+    code = code_of('0.7')
     command = [sys.executable, '-c', WRITE_QUEUE]
     await asyncio.to_thread(
         subprocess.run, command, cwd=tmp_path, env=os.environ | code, check=True, timeout=120

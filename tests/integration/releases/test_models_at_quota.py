@@ -18,12 +18,12 @@ from tests.support.processes.releases import PRESENT, code_of
 
 @pytest.mark.asyncio
 @pytest.mark.long
-@pytest.mark.parametrize('commit', ['3cee0f5d', '3b92fbe1'])
+@pytest.mark.parametrize('version', ['0.12', '0.16'])
 @pytest.mark.parametrize('majority', ['old', 'new'])
 async def test_old_and_new_nodes_keep_equal_states_at_the_quota(
-    commit: str, majority: str, tmp_path: Path
+    version: str, majority: str, tmp_path: Path
 ) -> None:
-    codes = {'old': code_of(commit), 'new': PRESENT}
+    codes = {'old': code_of(version), 'new': PRESENT}
     # An old node creates the cluster, because it could not join one with a later protocol version.
     names = 'old', 'new', majority
     urls = free_urls(len(names))

@@ -20,7 +20,7 @@ def flags_of(name):
 
 @pytest.mark.asyncio
 @pytest.mark.long
-@pytest.mark.parametrize('release', ['present', '749f8102'])
+@pytest.mark.parametrize('release', ['present', '0.20'])
 async def test_older_newcomers_join_only_once_they_are_corrected(
     tmp_path, release, record_property
 ):

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.asyncio
 
 
 def make_old_nodes(size: int, folder: Path) -> list[Process]:
-    old = code_of('3cee0f5d')
+    old = code_of('0.12')
     flags = '--state-machine', f'{poisoned.__name__}:Desk'
     urls = free_urls(size)
     return [Process(url, folder / str(url.port), environment=old, flags=flags) for url in urls]

@@ -49,12 +49,12 @@ async def restart(node: Process, code: Code) -> None:
 
 
 @pytest.mark.parametrize(
-    ('release', 'commit'), [pytest.param(4, 'cd2ade7b', marks=pytest.mark.long), (5, 'd985fbdb')]
+    ('release', 'version'), [pytest.param(4, '0.7', marks=pytest.mark.long), (5, '0.8')]
 )
 async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(
-    release: int, commit: str, tmp_path: Path
+    release: int, version: str, tmp_path: Path
 ) -> None:
-    old = code_of(commit)
+    old = code_of(version)
     urls = free_urls(3)
     nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=NODE_FLAGS) for it in urls]
     first, second, third = nodes

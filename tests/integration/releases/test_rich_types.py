@@ -32,7 +32,7 @@ async def book(*diaries):
 @pytest.fixture
 def old_nodes(tmp_path):
     urls = [str(free_url()) for _ in range(3)]
-    environment = os.environ | code_of('4b12062a')
+    environment = os.environ | code_of('0.6')
     start = sys.executable, diary.__file__, tmp_path / 'data'
     nodes = {
         it: Popen([*start, it, *urls], env=environment, stdin=PIPE, stdout=PIPE) for it in urls

@@ -13,7 +13,7 @@ from tests.support.processes.releases import PRESENT, code_of
 
 @pytest.mark.asyncio
 @pytest.mark.long
-@pytest.mark.parametrize('others', ['present', 'f2eda073'])
+@pytest.mark.parametrize('others', ['present', '0.19'])
 async def test_unreachable_newcomers_keep_no_node_out(tmp_path, others, record_property):
     code = PRESENT if others == 'present' else code_of(others)
     flags = '--heartbeat', 0.5  # so that the starts of other processes cause no election

@@ -5,8 +5,7 @@ from pathlib import Path
 import pytest
 
 from consensual.raft import RELEASE
-from tests.integration.releases.inventory import read_releases
-from tests.support.history import ROOT, package_of, run_with
+from tests.support.history import ROOT, package_of, read_releases, run_with
 
 PROGRAM = """
 import asyncio, sys
@@ -43,20 +42,20 @@ except ConsensualError:
 """
 
 PROTOCOLS = {
-    it['commit']: it['protocol']
+    it['version']: it['protocol']
     for it in read_releases().values()
     if 'commit' in it and it['protocol'] >= 4
 }
 
 
-@pytest.mark.parametrize(('commit', 'protocol'), PROTOCOLS.items())
+@pytest.mark.parametrize(('version', 'protocol'), PROTOCOLS.items())
 def test_earlier_release_opens_the_files_until_a_later_protocol_is_activated(
-    commit: str, protocol: int, tmp_path: Path
+    version: str, protocol: int, tmp_path: Path
 ) -> None:
     def run(code: Path, *steps: str) -> str:
         return run_with(code, '-c', PROGRAM, tmp_path / 'data', *steps).strip()
 
-    old = package_of(commit)
+    old = package_of(version)
     assert [run(old), run(ROOT), run(old)] == [f'{n} consensual {protocol}' for n in (1, 2, 3)]
     assert run(ROOT, 'upgrade', 'take_agreed_snapshot') == f'4 consensual {RELEASE}'
     if protocol == RELEASE:

@@ -12,15 +12,14 @@ import tarfile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.integration.releases.inventory import read_releases
-from tests.support.history import ROOT, extract
+from tests.support.history import ROOT, extract, read_releases
 
 
 def main(number: int) -> None:
     """Write the data to an archive, and print its checksum."""
     with TemporaryDirectory() as folder:
         code, data = Path(folder, 'code'), Path(folder, 'data')
-        extract(read_releases()[number]['commit'], code)
+        extract(read_releases()[number]['version'], code)
         data.mkdir()
         subprocess.run(
             [

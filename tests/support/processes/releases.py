@@ -21,9 +21,9 @@ def code_in(folder: Path) -> Code:
 PRESENT = code_in(ROOT)
 
 
-def code_of(commit: str) -> Code:
-    """Return the environment for a commit. Skip the test if the repository does not have it."""
-    folder = package_of(commit)
+def code_of(version: str) -> Code:
+    """Return the environment for a version such as '0.17'. See `check_out` for a missing commit."""
+    folder = package_of(version)
     code = code_in(folder)
     program = [sys.executable, '-c', 'import consensual; print(consensual.__file__)']
     found = subprocess.run(

@@ -1,6 +1,6 @@
 """For `test_queue_dashboard`: `python -m tests.system.browser.post ROLE PORT URL…`.
 
-All roles but 'worker' also run with 4b12062a. PORT is that of the mail server.
+All roles but 'worker' also run with release 0.6. PORT is that of the mail server.
 """
 
 import asyncio

@@ -118,7 +118,7 @@ async def drain(mails: Queue[Mail], worker: Program, server: MailServer) -> None
 
 
 async def test_only_the_poison_job_fails(browser: Chrome, tmp_path: Path) -> None:
-    old, urls, port = code_of('4b12062a'), free_urls(3), free_url().port
+    old, urls, port = code_of('0.6'), free_urls(3), free_url().port
     flags, server = ['--state-machine', f'{post.__name__}:Post'], MailServer()
     nodes = [Process(url, tmp_path / str(url.port), environment=old, flags=flags) for url in urls]
     producer, old_worker, worker = programs = [

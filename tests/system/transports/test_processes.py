@@ -21,7 +21,7 @@ from tests.support.pages import ROOT
 
 BROKERS = {'redis': 'redis-server', 'mqtt': 'mosquitto'}
 PACKAGES = {'zeromq': 'zmq', 'mqtt': 'aiomqtt'}
-WITHOUT_REPLY_TAGS = '8791c312'
+WITHOUT_REPLY_TAGS = '0.13'
 
 
 class Member:

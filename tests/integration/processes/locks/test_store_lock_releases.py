@@ -14,7 +14,7 @@ from tests.support.processes.releases import PRESENT, code_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
-EARLIER = '3c3dd240'
+EARLIER = '0.11'
 """The last release whose waiters have no lease."""
 
 

@@ -17,11 +17,11 @@ from tests.support.marks import seeds
 from tests.unit.machines.kv.random_logs import draw_log, draw_transaction, outcome_of, shrink_limits
 
 CHECKSUMS = {
-    1: [1883783500, 3224687136],  # commit 0cfa070
-    2: [3847226091, 4181336613, 1464630684],  # commit b42a20d1
-    3: [2611855325, 2091382670, 95535469, 1199347177, 4087745131],  # commit 4b12062a
-    4: [3640213301, 503720371, 1178916431, 1525207457, 136884612],  # commit cd2ade7b
-    9: [2023831803, 1409359539],  # commit f2eda073
+    1: [1883783500, 3224687136],  # release 0.3
+    2: [3847226091, 4181336613, 1464630684],  # release 0.5
+    3: [2611855325, 2091382670, 95535469, 1199347177, 4087745131],  # release 0.6
+    4: [3640213301, 503720371, 1178916431, 1525207457, 136884612],  # release 0.7
+    9: [2023831803, 1409359539],  # release 0.19
 }
 """By protocol version and seed, as computed by the first release with that protocol version.
 

@@ -1,7 +1,7 @@
 """`KeyValueStore` does what release 1 did until `consensual 2` is in use, byte for byte.
 
 Nodes of both releases can apply the same log. The checksums are those of the results and snapshots
-of commit 0cfa070.
+of release 0.3.
 """
 
 import json
