@@ -5,6 +5,8 @@ on:
   pull_request:
 permissions:
   contents: read
+env:
+  CONSENSUAL_REQUIRE_HISTORY: '1' # without the commit of an earlier release, a test fails
 jobs:
   tests:
     runs-on: ubuntu-latest

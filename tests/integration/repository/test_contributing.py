@@ -78,6 +78,11 @@ def test_workflow_leaves_out_of_the_first_tier_what_more_runs(name: str) -> None
     assert more == './run-tests.sh --more'
 
 
+@pytest.mark.parametrize('name', ['ci.yml', 'newest.yml'])
+def test_workflow_requires_the_history(name: str) -> None:
+    assert load_yaml(ROOT / '.github' / 'workflows' / name)['env']['CONSENSUAL_REQUIRE_HISTORY']
+
+
 def test_ci_has_a_second_python_for_mixed_clusters() -> None:
     steps = load_yaml(ROOT / '.github' / 'workflows' / 'ci.yml')['jobs']['tests']['steps']
     (more,) = (step for step in steps if step.get('run') == './run-tests.sh --more')
