@@ -76,6 +76,23 @@ async def test_result_that_nobody_keeps_need_not_be_json(cls):
 
 
 @in_virtual_time
+async def test_result_that_cannot_be_kept_is_explained_without_a_traceback(caplog):
+    """The traceback would have no line of the handler, which has already returned."""
+
+    async def handle(_):
+        return object()
+
+    async with one_node(queue := Queue[int]()), working(queue, handle):
+        status = await queue.wait(await queue.put(1, keep=60))
+
+    assert "model_dump(mode='json')" in status.error
+    errors = [record for record in caplog.records if record.levelname == 'ERROR']
+    assert [(status.error.endswith(each.getMessage()[-50:]), each.exc_info) for each in errors] == [
+        (True, None)
+    ]
+
+
+@in_virtual_time
 async def test_exception_whose_causes_form_a_cycle_is_handled_like_any_other():
     async def handle(_):
         first, second = OSError('first'), OSError('second')
