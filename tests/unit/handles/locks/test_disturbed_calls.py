@@ -36,31 +36,35 @@ async def delay_response(apply):
     return await asyncio.sleep(DELAY, await apply())
 
 
-class Story:
-    """A holder, then a client whose call with this number has a mishap, and then a third client.
+class Contenders:
+    """The clients 'first', 'disturbed' and 'last', which ask for a lock of their own.
 
-    events: the label of a client each time that its body begins or ends.
-    tokens: those of the bodies.
-    is_disturbed: the client has made that many calls.
+    The command or query of 'disturbed' with the number `call_number` goes through `mishap`.
+
+    events: ('enter', label) or ('leave', label), each time that a client's body begins or ends.
+    tokens: the fencing token of each body.
+    had_mishap: whether 'disturbed' has made enough calls to meet the mishap.
     """
 
-    def __init__(self, scene, number, mishap):
-        self.events, self.tokens = [], []
-        self.is_disturbed = False
-        self._scene, self._name = scene, f'lock {number}'
-        self._clients = {label: scene.simulation.client() for label in ('first', 'own', 'last')}
+    def __init__(self, simulation, *, mishap, call_number):
+        self.simulation = simulation
+        self.events = []
+        self.tokens = []
+        self.had_mishap = False
+        self._lock_name = f'lock {call_number}'
+        self._clients = {label: simulation.client() for label in ('first', 'disturbed', 'last')}
         numbers = count()
 
         def send(_, apply):
-            if next(numbers) != number:
+            if next(numbers) != call_number:
                 return apply()
-            self.is_disturbed = True
+            self.had_mishap = True
             return mishap(apply)
 
         for client in self._clients.values():
             self._let_choose_a_strategy(client)
         for method in 'execute', 'query':
-            intercept(self._clients['own'], send, method)
+            intercept(self._clients['disturbed'], send, method)
 
     def _let_choose_a_strategy(self, client):
         async def use_another_lock():
@@ -69,40 +73,44 @@ class Story:
 
         client.call(use_another_lock()).result()
 
-    def ask(self, label, seconds, ttl):
+    def ask(self, label, *, hold_for, ttl):
+        """Let a client ask for the lock; return its call after 0.1 seconds."""
         client = self._clients[label]
 
         async def take_turn():
-            async with client.lock(self._name, ttl=ttl) as token:
-                self.events.append(label)
+            async with client.lock(self._lock_name, ttl=ttl) as token:
+                self.events.append(('enter', label))
                 self.tokens.append(token)
                 try:
-                    await asyncio.sleep(seconds)
+                    await asyncio.sleep(hold_for)
                 finally:
-                    self.events.append(label)
+                    self.events.append(('leave', label))
 
         call = client.call(take_turn())
-        self._scene.run(0.1)
+        self.simulation.run(0.1)
         return call
 
-    def end(self):
-        """Check that the bodies did not overlap and had rising tokens, and stop the clients."""
-        assert self.events[::2] == self.events[1::2]
-        assert self.tokens == sorted({*self.tokens})
+    def crash(self):
         for client in self._clients.values():
             client.crash()
 
 
-def stories(machine, mishap):
-    """Yield a scene and a story for each call that the disturbed client makes."""
+def disturb_each_call(machine, mishap):
+    """Yield new contenders with the mishap in call 0, in call 1, and so on, and at last in none."""
     with Scene(machine) as scene:
         for number in range(100):
-            story = Story(scene, number, mishap)
-            yield scene, story
-            story.end()
-            if not story.is_disturbed:
+            contenders = Contenders(scene.simulation, mishap=mishap, call_number=number)
+            yield contenders
+            contenders.crash()
+            if not contenders.had_mishap:
                 break
-    assert 1 < number < 99
+    assert 1 < number < 99, 'the calls were not intercepted, or they never end'
+
+
+def without_overlap(events):
+    """Return the events that there would be if each body had ended before the next one began."""
+    holders = [label for step, label in events if step == 'enter']
+    return [(step, label) for label in holders for step in ('enter', 'leave')]
 
 
 class LockOfProtocol1(Lock):
@@ -127,41 +135,52 @@ def machine(request, monkeypatch):
     return request.param
 
 
-def each_machine(ttl, *other_ttls):
-    """other_ttls: for the store, which gives a waiter a second lease if `ttl` is short or long."""
+def each_machine(*, ttl, other_store_ttl=None):
+    """Run a test on each state machine that has locks.
+
+    other_store_ttl: a further case for the store, which gives a waiter a second lease if `ttl` is
+        short or long.
+    """
     cases = [(each, ttl) for each in (Lock, LockWithoutLeases, LockOfProtocol1, KeyValueStore)]
-    cases += [(KeyValueStore, each) for each in other_ttls]
+    if other_store_ttl is not None:
+        cases.append((KeyValueStore, other_store_ttl))
     return pytest.mark.parametrize(('machine', 'ttl'), cases, indirect=['machine'])
 
 
-@each_machine(3, 11)
+@each_machine(ttl=3, other_store_ttl=11)
 @pytest.mark.parametrize('mishap', [pytest.param(refuse, marks=pytest.mark.long), lose_response])
 @pytest.mark.more
 def test_one_failed_call_costs_nobody_the_lock_and_delays_nobody(machine, ttl, mishap):
     limit = ttl / 2 + 1.2
     if machine is LockOfProtocol1 and mishap is refuse:
         limit += ttl  # a release by token is not safe to repeat, so the lock has to expire
-    for _, story in stories(machine, mishap):
-        story.ask('first', 0.5, ttl)
-        own = story.ask('own', ttl / 2, ttl)
-        story.ask('last', 0, ttl).result(limit)
-        own.result(limit)
-        assert len(story.tokens) == 3
+    for contenders in disturb_each_call(machine, mishap):
+        contenders.ask('first', hold_for=0.5, ttl=ttl)
+        disturbed = contenders.ask('disturbed', hold_for=ttl / 2, ttl=ttl)
+        contenders.ask('last', hold_for=0, ttl=ttl).result(limit=limit)
+        disturbed.result(limit=limit)
+
+        assert len(contenders.tokens) == 3
+        assert contenders.events == without_overlap(contenders.events)
+        assert contenders.tokens == sorted(set(contenders.tokens))
 
 
-@each_machine(3, 1)
+@each_machine(ttl=3, other_store_ttl=1)
 @pytest.mark.parametrize('mishap', [delay_request, delay_response])
 @pytest.mark.more
 def test_call_that_takes_longer_than_the_ttl_never_leads_to_two_holders(machine, ttl, mishap):
-    for _, story in stories(machine, mishap):
-        story.ask('first', 0.3, 9)
-        own = story.ask('own', ttl / 2, ttl)
-        story.ask('last', DELAY, 9).result(20)
+    for contenders in disturb_each_call(machine, mishap):
+        contenders.ask('first', hold_for=0.3, ttl=9)
+        disturbed = contenders.ask('disturbed', hold_for=ttl / 2, ttl=ttl)
+        contenders.ask('last', hold_for=DELAY, ttl=9).result(limit=20)
         with suppress(LockLost):
-            own.result(20)
+            disturbed.result(limit=20)
+
+        assert contenders.events == without_overlap(contenders.events)
+        assert contenders.tokens == sorted(set(contenders.tokens))
 
 
-@each_machine(9, 30)
+@each_machine(ttl=9, other_store_ttl=30)
 @pytest.mark.parametrize('is_contended', [False, True])
 @pytest.mark.more
 def test_caller_that_is_cancelled_during_any_call_leaves_the_lock_free(machine, ttl, is_contended):
@@ -171,38 +190,41 @@ def test_caller_that_is_cancelled_during_any_call_leaves_the_lock_free(machine, 
 
     async def cancel(apply):
         await asyncio.sleep(0.15)
-        own.cancel()
+        disturbed.cancel()
         # A request that has been sent is applied, whatever happens to its caller.
         [result] = await asyncio.shield(asyncio.gather(send_late(apply), return_exceptions=True))
         return result
 
-    for scene, story in stories(machine, cancel):
+    for contenders in disturb_each_call(machine, cancel):
         if is_contended:
-            story.ask('first', 0.3, ttl)
-        own = story.ask('own', 0, ttl)
-        assert scene.simulation.run_until(lambda own=own: own.is_done, 2)
-        scene.run(0.5)
-        story.ask('last', 0, ttl).result(0.5)
+            contenders.ask('first', hold_for=0.3, ttl=ttl)
+        disturbed = contenders.ask('disturbed', hold_for=0, ttl=ttl)
+        assert contenders.simulation.run_until(lambda call=disturbed: call.is_done, limit=2)
+        contenders.simulation.run(0.5)
+        contenders.ask('last', hold_for=0, ttl=ttl).result(limit=0.5)  # far less than `ttl`
+
+        assert contenders.events == without_overlap(contenders.events)
+        assert contenders.tokens == sorted(set(contenders.tokens))
 
 
-@each_machine(3, 12)
+@each_machine(ttl=3, other_store_ttl=12)
 @pytest.mark.parametrize('has_renewed', [False, True])
 def test_holder_that_is_cut_off_stops_before_the_next_begins_which_is_soon(
     machine, ttl, has_renewed
 ):
     """The holder has had to wait, which must not shorten its `ttl` in the cluster."""
     with Scene(machine) as scene:
-        first = scene.ask('first', ttl / 4)
-        holder = scene.ask('holder', 100, ttl=ttl)
+        first = scene.ask('first', seconds=ttl / 4)
+        holder = scene.ask('holder', seconds=100, ttl=ttl)
         first.result()
         scene.run(ttl / 2 if has_renewed else 0.2)
         scene.simulation.isolate('holder')
         scene.ask('next', ttl=3)
-        assert scene.simulation.run_until(lambda: 'next' in scene.turns, ttl + 0.5)
+        assert scene.simulation.run_until(lambda: 'next' in scene.turns, limit=ttl + 0.5)
         assert isinstance(holder.error, LockLost)
 
 
-@each_machine(3)
+@each_machine(ttl=3)
 def test_caller_gets_the_lock_although_its_first_grant_has_expired_on_the_way(machine, ttl):
     delays = [7]
 
@@ -214,17 +236,17 @@ def test_caller_gets_the_lock_although_its_first_grant_has_expired_on_the_way(ma
 
     with Scene(machine) as scene:
         intercept(scene.operator, delay_the_grant)
-        scene.ask('caller', client=scene.operator, ttl=ttl).result(8)
+        scene.ask('caller', client=scene.operator, ttl=ttl).result(limit=8)
         assert (delays, scene.turns) == ([], ['caller'])
 
 
 def test_caller_with_a_long_ttl_gets_the_lock_although_each_attempt_is_slow():
     with Scene(KeyValueStore) as scene:
         intercept(scene.operator, lambda _, apply: delay_response(apply))
-        scene.ask('caller', client=scene.operator, ttl=60).result(20)
+        scene.ask('caller', client=scene.operator, ttl=60).result(limit=20)
 
 
-@each_machine(3)
+@each_machine(ttl=3)
 @pytest.mark.parametrize('error', [NoLeader, NotInUse])
 def test_caller_outlasts_refusals_that_come_at_once(machine, ttl, error):
     """They meet its first attempt and its first renewal."""
@@ -239,13 +261,14 @@ def test_caller_outlasts_refusals_that_come_at_once(machine, ttl, error):
     with Scene(machine) as scene:
         started_at = scene.simulation.now
         intercept(scene.operator, refuse_for_a_while)
-        scene.ask('caller', ttl + 0.5, scene.operator, ttl=ttl).result(ttl + 2)
+        call = scene.ask('caller', seconds=ttl + 0.5, client=scene.operator, ttl=ttl)
+        call.result(limit=ttl + 2)
 
 
-@each_machine(3)
+@each_machine(ttl=3)
 def test_waiter_gives_up_at_its_timeout(machine, ttl):
     with Scene(machine) as scene:
-        scene.ask('holder', 100, ttl=ttl)
+        scene.ask('holder', seconds=100, ttl=ttl)
         waiter = scene.ask('waiter', timeout=0.3)
         scene.run(0.5)
         assert isinstance(waiter.error, TimeoutError)
@@ -281,10 +304,10 @@ def test_waiter_is_not_stranded_by_a_watch_that_failed_before_it_came(failures):
         watch = client.watch_query
         client.watch_query = lambda *call, **options: fail() if errors else watch(*call, **options)
         intercept(client, lose_second_response)
-        scene.ask('holder', 1)
+        scene.ask('holder', seconds=1)
         calls = [scene.ask(label, client=client) for label in ('first', 'slow')]
         scene.run(0.2)
         calls.append(scene.ask('last', client=client))
-        assert scene.simulation.run_until(lambda: all(call.is_done for call in calls), 3)
+        assert scene.simulation.run_until(lambda: all(call.is_done for call in calls), limit=3)
         assert isinstance(calls[0].error, TooManyWaiting)
         assert ('last' in scene.turns) is (failures == 1)
