@@ -1,7 +1,7 @@
 """Generate `descriptors.binpb` from the .proto files of the gRPC API.
 
 `python .ci/descriptors.py [FILE]` writes that file, or another one. It needs grpcio-tools. See
-`consensual/etcd/grpc/calls.py` for why the result is not a Python module.
+`consensual/etcd/grpc/messages.py` for why the result is not a Python module.
 """
 
 import sys
