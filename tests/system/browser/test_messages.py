@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+from functools import partial
 
 import pytest
 from aiohttp import web
@@ -27,15 +28,17 @@ COUNT_LINES = """(it) => {
 }"""
 
 
-async def add_messages(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def add_messages(
+    request: web.Request, handler: Handler, message: str = MESSAGE
+) -> web.StreamResponse:
     response = await handler(request)
     if request.path != '/page/state':
         return response
     assert isinstance(response, web.Response)
     body = json.loads(response.text or '')
-    event = {'time': time.time() // 86400 * 86400 - 200_000, 'text': MESSAGE, 'is_bad': True}
+    event = {'time': time.time() // 86400 * 86400 - 200_000, 'text': message, 'is_bad': True}
     events = [event | {'is_earlier': is_earlier} for is_earlier in (True, False)]
-    body['result'].update(problems=[MESSAGE], events=events)
+    body['result'].update(problems=[message], events=events)
     return web.json_response(body)
 
 
@@ -50,6 +53,16 @@ async def test_code_has_no_backticks_and_no_flag_or_time_is_broken(browser: Chro
         assert code == ['solo <img src=x>'] * 3
         unbroken = 'all("#problems .flag, #events .flag, #events time")'
         assert await evaluate(browser, f'{unbroken}.map({COUNT_LINES})') == [1] * (3 * 9 + 2)
+
+
+async def test_quoted_value_is_never_shown_as_code(browser: Chrome) -> None:
+    values = 'run `a`', "it's `b`", 'it\'s "`c`"', b'`d`', '`'
+    start = f"The node's timers need {', '.join(map(repr, values))}."
+    async with dashboard(browser, 'a') as (_, proxy):
+        proxy.fault = partial(add_messages, message=f"{start} Run `solo`. A value is cut: '`e`…")
+        await until(lambda: 'is cut' in text(browser, '#problems'))
+        assert text(browser, '#problems') == f"{start} Run solo. A value is cut: '`e`…"
+        assert await evaluate(browser, 'all("#problems code").map(it => it.innerText)') == ['solo']
 
 
 async def test_card_of_the_object_itself_has_the_name_of_its_class(browser: Chrome) -> None:

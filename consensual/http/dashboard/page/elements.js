@@ -9,12 +9,22 @@ export function add(name, parent, className = '') {
   return element;
 }
 
-// Shows a message of a node. What it has in backticks is shown as code.
+// Matches a quoted value, as Python's `repr` writes it (its end may be cut off), or code in backticks.
+const QUOTED_OR_CODE = /(?:\B|\bb)(['"])(?:\\.|(?!\1)[^\\])*\1?|`([^`]+)`/g;
+
+// Shows a message of a node. What it has in backticks is shown as code, except in a quoted value, which a user may have written.
 export function setMessage(element, text) {
   if (element.dataset.message === text) return; // keeps what the user has selected
   element.dataset.message = text;
   element.replaceChildren();
-  text.split(/`([^`]+)`/).forEach((piece, index) => appendWithFlags(index % 2 ? add('code', element) : element, piece));
+  let position = 0;
+  for (const { 0: whole, 2: code, index } of text.matchAll(QUOTED_OR_CODE)) {
+    if (code === undefined) continue;
+    appendWithFlags(element, text.slice(position, index));
+    appendWithFlags(add('code', element), code);
+    position = index + whole.length;
+  }
+  appendWithFlags(element, text.slice(position));
 }
 
 // Gives each flag an element, because a browser may otherwise break the line after a hyphen.
