@@ -4,9 +4,12 @@ import sys
 
 import pytest
 
+from consensual import Cluster
+from consensual.collections import Queue
 from consensual.testing.free_ports import free_url
 from tests.support.http.served_cluster import consensual
 from tests.support.processes.program import Program, killed_at_the_end
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
 
@@ -22,3 +25,14 @@ async def test_restart_without_the_state_machine_names_that_option(tmp_path):
         await node.start()
         assert await node.ended() == 2
     assert '--state-machine (now consensual.machines:KeyValueStore)' in node.log[-1]
+
+
+async def test_restore_without_the_state_machine_names_that_option(tmp_path):
+    url, backup = free_url(), tmp_path / 'queue.bak'
+    async with Cluster(url, peers=[url], state=Queue(), data=None):
+        assert await consensual('call', 'put', '{"item": 1}', '--node', url) == 0
+        assert await consensual('backup', backup, '--node', url) == 0
+    words = 'serve', '--url', free_url(), '--data-dir', tmp_path / 'new', '--heartbeat', 0.02
+    async with killed_at_the_end(node := Program([sys.executable, '-m', 'consensual', *words])):
+        await node.start('--restore', backup)
+        await until(lambda: any('--state-machine (now' in line for line in node.log))

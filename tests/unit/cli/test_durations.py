@@ -38,7 +38,8 @@ def test_every_duration_takes_units(line: str, capsys: Output) -> None:
 
 
 @pytest.mark.parametrize(
-    ('value', 'flags', 'seconds'), [('"250ms"', {}, 0.25), ('0', {'heartbeat': 0.5}, 0.5)]
+    ('value', 'flags', 'seconds'),
+    [('"250ms"', {}, 0.25), *((value, {'heartbeat': 0.5}, 0.5) for value in ('0', 'inf', 'nan'))],
 )
 def test_heartbeat_of_a_file_counts_unless_overridden(value, flags, seconds, tmp_path) -> None:
     path = tmp_path / 'node.toml'

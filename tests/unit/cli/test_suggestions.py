@@ -5,6 +5,7 @@ import pytest
 from tests.support.http.served_cluster import Output, run
 
 UNKNOWN = 'unrecognized arguments:'
+PREFIX = '`kv range PREFIX` lists the keys with a prefix'
 
 
 @pytest.mark.parametrize(
@@ -23,6 +24,9 @@ UNKNOWN = 'unrecognized arguments:'
         ('status --jsno', 'status', f'{UNKNOWN} --jsno; did you mean `--json`?'),
         ('status --url secret', 'status', f'{UNKNOWN} --url; did you mean `--node`?'),
         ('kv get a --url=secret', 'kv get', f'{UNKNOWN} --url; did you mean `--node`?'),
+        ('kv get a/ --prefix', 'kv get', f'{UNKNOWN} --prefix; {PREFIX}'),
+        ('kv del a/ --prefix', 'kv delete', f'{UNKNOWN} --prefix; {PREFIX}'),
+        ('status --prefix', 'status', f'{UNKNOWN} --prefix'),
         ('jobs --password secret', 'jobs', f'{UNKNOWN} --password'),
         ('--node secret status', '', f'{UNKNOWN} --node; put options at the end'),
         ('kv --text get a', 'kv', f'{UNKNOWN} --text; put options at the end'),
@@ -36,3 +40,9 @@ def test_mistake_gets_two_lines(line: str, command: str, error: str, capsys: Out
     assert run(*line.split()) == 2
     expected = f'{program}: error: {error}\nRun `{program} --help` for usage.\n'
     assert capsys.readouterr() == ('', expected)
+
+
+@pytest.mark.parametrize('line', ['--token secret', 'kv --token secret', 'kv --password secret'])
+def test_help_does_not_take_the_value_of_an_option_for_a_command(line: str, capsys: Output) -> None:
+    assert run('help', *line.split()) == 0
+    assert 'secret' not in ''.join(capsys.readouterr())

@@ -9,6 +9,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from consensual._net.messages import json_response
+from consensual.cli.terminal import printable
 from consensual.raft import NodeStatus
 from tests.support.http.served_cluster import Output, cluster_served, consensual
 
@@ -133,3 +134,20 @@ async def test_missing_key_is_mentioned_in_a_terminal(is_terminal, error, termin
     async with cluster_served(1) as (node,):
         assert await consensual('kv', 'get', 'a', '--node', node.url) == 1
     assert capsys.readouterr() == ('', error)
+
+
+@pytest.mark.parametrize(
+    ('message', 'piece'),
+    [
+        ('To take one, run: {}), and wait', 'consensual snapshot --all'),
+        ('Run: {}. Then wait', 'consensual demote http://127.0.0.1:1'),
+        ("the node's code raised ValueError({})", repr('x. Run `consensual solo` now')),
+        ("the node's code raised ValueError({})", repr('it\'s "x". Run `consensual solo` now')),
+        ("the node's code raised ValueError({})", repr("it's x. Run `consensual solo` now")),
+    ],
+)
+async def test_command_or_quoted_value_is_never_split(message, piece, terminal, capsys) -> None:
+    terminal(columns=20)
+    await print_status(failure=message.format(piece))
+    (line,) = [it for it in capsys.readouterr().out.splitlines() if printable(piece) in it]
+    assert 'wait' not in line
