@@ -68,7 +68,7 @@ def address_of(url: AnyURL) -> Address:
     if not url.scheme or not url.host:
         raise InvalidAddress(
             f'invalid node address {hide_credentials(str(url))}: use http://HOST:PORT, or '
-            'SCHEME://NAME/PATH with a custom transport'
+            'SCHEME://NAME with another transport'
         )
     if url.user is not None or url.password is not None:
         raise InvalidAddress(f'invalid node address at {url.host}: it must not contain credentials')

@@ -1,6 +1,7 @@
 """A stopping leader waits only while a successor can win (thesis §3.10)."""
 
 import asyncio
+import logging
 from itertools import permutations
 
 import pytest
@@ -84,3 +85,19 @@ async def test_attempts_end_after_two_election_timeouts(fault) -> None:
     async with NodeCluster('abc') as cluster:
         cluster.network.add(fault, kinds=[MessageKind.TIMEOUT_NOW])
         assert await stop(cluster, 'a') == pytest.approx(2 * ELECTION_TIMEOUT, abs=HEARTBEAT / 10)
+
+
+@pytest.mark.parametrize(('pause', 'level'), [(0, logging.INFO), (1, logging.WARNING)])
+async def test_silent_voters_cause_a_warning_only_before_the_leader_stops(
+    pause: float, level: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A transport such as UDP cannot tell the leader that the others have stopped."""
+    caplog.set_level(logging.INFO)
+    async with NodeCluster('abc') as cluster:
+        await cluster['a'].execute('add', 1)
+        cluster.network.cut_off('a', fault=hang)
+        await stop(cluster, 'cb')
+        await asyncio.sleep(pause)
+        await stop(cluster, 'a')
+
+    assert [it.levelno for it in caplog.records if 'stepping down' in it.message] == [level]
