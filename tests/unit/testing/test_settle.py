@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import get_args
 
+import msgspec
 import pytest
 
 from consensual.testing import LinkConditions, SimulatedNode, Simulation, faults, settle
@@ -200,3 +201,32 @@ def test_simulations_of_the_library_recover_on_injected_speeds(simulation: Simul
     faults.Crash('n2', LONG).inject(simulation)
     check_recovery(simulation)
     assert measure_speeds(simulation, simulation['n2']) == (0.5, 0.5)
+
+
+def test_write_time_that_the_test_copies_from_a_slowed_disk_is_its_own(
+    simulation: Simulation,
+) -> None:
+    faults.SlowDisk('n1', 0.05).inject(simulation)
+    simulation['n2'].disk.write_time = simulation['n1'].disk.write_time
+    settle(simulation)
+    assert [node.disk.write_time for node in simulation] == [0.0, 0.05, 0.0]
+
+
+def test_write_time_of_a_slowed_disk_can_be_saved_as_json(simulation: Simulation) -> None:
+    faults.SlowDisk('n1', 0.05).inject(simulation)
+    assert msgspec.json.encode(simulation['n1'].disk.write_time) == b'0.05'
+
+
+def test_new_disk_is_as_slow_as_the_one_that_it_replaces(simulation: Simulation) -> None:
+    faults.SlowDisk('n2', 0.05).inject(simulation)
+    replace_disk(simulation)
+    assert simulation['n2'].disk.write_time == 0.05
+
+
+def test_timer_of_a_custom_fault_outlasts_settle(simulation: Simulation) -> None:
+    """`settle` cannot end such a fault, so its timer must."""
+    ended = []
+    faults.call_later(simulation, LONG, lambda: ended.append(True))
+    settle(simulation)
+    simulation.run(LONG)
+    assert ended == [True]
