@@ -29,7 +29,7 @@ async def test_error_names_urls_before_any_other_advice(transport):
     async with Node.from_url(A, sender=ForwardsOnlySend(inner), processors={'count': len}) as node:
         assert await node.solo() is None
         error = await node.attach_nodes([B])
-    assert error.index('forward `urls`') < error.index('token')
+    assert error.index('forward `urls`') < error.index('Check that each node')
 
 
 async def test_lossy_wrapper_of_the_guide_replicates_each_command_once():
