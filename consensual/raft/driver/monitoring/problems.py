@@ -360,9 +360,9 @@ def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:
             yield Problem(
                 'peers',
                 describe_unlisted_voter(id_of(url), status.id),
-                'If it is still in use, add it to the peers. If it was replaced, it still counts '
-                'towards the majority until you run: consensual detach '
-                f'{str(url).removesuffix("/")}',
+                'If it is in use, restart the members one by one with the new list of peers. It '
+                'counts towards the majority. Only if it is permanently gone, run: consensual '
+                f'detach {str(url).removesuffix("/")}',
             )
     for node_id in sorted(listed - {*map(id_of, status.voters + status.replicas)}):
         yield Problem(
