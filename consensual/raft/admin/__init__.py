@@ -1,1 +1,1 @@
-"""What `Cluster`, `serve` and the command line add to a `Node`, for its operators."""
+"""For `Cluster` and the command line: a node's background duties, backups and upgrades."""

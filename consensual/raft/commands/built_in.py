@@ -1,6 +1,7 @@
-"""Names and limits of the commands that all nodes have from protocol version 3 on.
+"""Names and limits of the library's own commands and queries.
 
-`schedule.scheduler` implements these commands. The names are here because clients need them, too.
+`schedule.scheduler` implements those of timers and leases. The names are here because clients need
+them, too.
 """
 
 from msgspec import Struct

@@ -1,1 +1,1 @@
-"""Errors and warnings for mistakes in the user's arguments, classes and transport."""
+"""Checks and converts the user's arguments, warns of mistakes in their code, and hides secrets."""

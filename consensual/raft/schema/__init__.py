@@ -2,4 +2,5 @@
 
 Pure, like the core. `types` has the building blocks, `compatibility` compares two schemas, and
 `downgrade` leaves out of a value what an earlier schema lacks. `timers` does that inside a command.
+`tags` decides which member of a union reads an untagged record.
 """
