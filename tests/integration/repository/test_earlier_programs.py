@@ -3,6 +3,7 @@
 The folder `earlier_programs` contains those that use names from `consensual._compat`.
 """
 
+import pickle
 import subprocess
 import sys
 from pathlib import Path
@@ -35,3 +36,26 @@ def test_program_of_an_earlier_release_works(
 def test_old_path_may_be_the_first_import(path: str) -> None:
     program = f'import {path}; {path}.__name__; from {path} import *'
     subprocess.run([sys.executable, '-W', 'error', '-c', program], check=True)
+
+
+@pytest.mark.parametrize(
+    ('module', 'names'),
+    [
+        ('core.configuration', 'Configuration Member'),
+        ('core.effects', 'HardState Snapshot Stored Write'),
+        ('core.log', 'Command Entry Founding NoOp OpenSession Reconfiguration'),
+        ('core.versions', 'Program'),
+        ('driver.metrics', 'NodeMetrics PeerMetrics'),
+        ('driver.recording', 'InitialState'),
+        ('driver.reports', 'MemberReport StateDigest Unverified Verification'),
+        ('driver.status', 'NodeStatus'),
+        ('handlers', 'CommandHandler'),
+        ('overview', 'Gauge MethodOverview Overview Problem'),
+        ('schedule.state', 'Schedule'),
+        ('sorted_keys', 'SortedKeys'),
+    ],
+)
+def test_pickles_of_earlier_releases_find_their_classes(module: str, names: str) -> None:
+    for name in names.split():
+        reference = f'cconsensual.raft.{module}\n{name}\n.'.encode()
+        assert pickle.loads(reference).__name__ == name  # noqa: S301 - written above

@@ -4,6 +4,7 @@ import errno
 from asyncio import Future
 from collections.abc import Callable
 from random import Random
+from unittest.mock import patch
 from zlib import crc32
 
 import pytest
@@ -327,3 +328,10 @@ def test_snapshot_that_replaces_the_log_is_written_atomically() -> None:
 
     # With the snapshot, the log is empty, so its last index is before its first one.
     assert {log_after_crash(seed) for seed in SEEDS} == {(1, 2, False), (8, 7, True)}
+
+
+def test_write_time_can_be_patched() -> None:
+    disk = Machine(write_time=0.2).disk
+    with patch.object(disk, 'write_time', 0.5):
+        assert disk.write_time == 0.5
+    assert disk.write_time == 0.2
