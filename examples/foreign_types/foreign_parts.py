@@ -29,6 +29,13 @@ class Weights:
         return self.values
 
 
+class Connection(sqlite3.Connection):
+    """Closes silently when it is collected, in any thread. A part has no moment to close it."""
+
+    def __del__(self) -> None:
+        self.close()
+
+
 class Database:  # a connection is not a value, so this part writes its own snapshots
     def __init__(self) -> None:
         self.restore([])
@@ -45,7 +52,7 @@ class Database:  # a connection is not a value, so this part writes its own snap
         return pages.hex()
 
     def restore(self, value: str | list[str]) -> None:
-        self.db = sqlite3.connect(':memory:', isolation_level=None)
+        self.db = Connection(':memory:', isolation_level=None, check_same_thread=False)
         if isinstance(value, str):
             self.db.deserialize(bytes.fromhex(value))
         else:  # SQL statements, as `iterdump` returns them

@@ -180,6 +180,7 @@ async def test_attempt_does_not_wait_for_a_lookup_for_ever(monkeypatch: pytest.M
 
 
 @pytest.mark.more
+@pytest.mark.filterwarnings('ignore:This process .* is multi-threaded:DeprecationWarning')
 def test_forked_process_does_not_wait_for_a_lookup_of_its_parent(
     name_server: SlowNameServer,
 ) -> None:
