@@ -66,6 +66,8 @@ def print_steps(runs: int, original: Path | None) -> None:
     for _ in range(runs):
         for version, arguments in versions.items():
             figures = workers.run('memory_steps', *arguments)
+            if 'error' in figures and arguments:  # a call of 0.2.3 now and then finds no leader
+                figures = workers.run('memory_steps', *arguments)
             if 'error' in figures:
                 raise SystemExit(f'a run failed ({version}): {figures["error"]}')
             for step, times in figures.items():
