@@ -64,6 +64,8 @@ def test_consensual_gives_the_answers_of_etcd(consensual: Server) -> None:
 @pytest.mark.more
 @pytest.mark.skipif(ETCD is None, reason='etcd is not installed')
 @pytest.mark.hypothesis  # so that `--long` draws more examples
+# The test's requests go through protobuf's parser of JSON, which warns from Python 3.15 on.
+@pytest.mark.filterwarnings('ignore:invalid character .* in URL-safe Base64 data')
 def test_consensual_gives_the_answers_of_etcd_by_grpc() -> None:
     with running_etcd('grpc') as etcd_url, running_consensual('grpc') as url:
         etcd, other = Server(etcd_url, timeout=30), Server(url, timeout=30)

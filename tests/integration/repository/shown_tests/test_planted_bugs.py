@@ -63,6 +63,8 @@ class Runner:
         """Run the test of a row, after some edits."""
         write_test(row, edits, folder)
         options = ' '.join(PYTEST_OPTIONS).split()
+        # Hypothesis looks for the owner of its own generator, which the runner's `gc.freeze` hides.
+        options += ['-W', 'ignore:It looks like `register_random` was passed an object']
         arguments = ['-qx', '--tb=native', f'--basetemp={folder / "temp"}', *options, row.test]
         print(json.dumps([str(folder), arguments, timeout]), file=self._process.stdin, flush=True)
         answer = self._process.stdout.readline()
