@@ -46,7 +46,7 @@ def test_old_path_may_be_the_first_import(path: str) -> None:
         ('core.log', 'Command Entry Founding NoOp OpenSession Reconfiguration'),
         ('core.versions', 'Program'),
         ('driver.metrics', 'NodeMetrics PeerMetrics'),
-        ('driver.recording', 'InitialState'),
+        ('driver.recording', 'InitialState Recorder StreamingRecorder _SeededRandom'),
         ('driver.reports', 'MemberReport StateDigest Unverified Verification'),
         ('driver.status', 'NodeStatus'),
         ('handlers', 'CommandHandler'),

@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
+from random import Random
 from typing import get_args
 
 import msgspec
 import pytest
 
-from consensual.testing import LinkConditions, SimulatedNode, Simulation, faults, settle
+from consensual.testing import Disk, LinkConditions, SimulatedNode, Simulation, faults, settle
 from consensual.testing.invariants.liveness import check_recovery
 from tests.support.adder import Adder
 
@@ -221,6 +222,33 @@ def test_new_disk_is_as_slow_as_the_one_that_it_replaces(simulation: Simulation)
     faults.SlowDisk('n2', 0.05).inject(simulation)
     replace_disk(simulation)
     assert simulation['n2'].disk.write_time == 0.05
+
+
+class DiskWithDefault(Disk):
+    write_time = 0.0
+
+
+class DiskWithProperty(Disk):
+    @property
+    def write_time(self) -> float:
+        return self.milliseconds / 1000
+
+    @write_time.setter
+    def write_time(self, seconds: float) -> None:
+        self.milliseconds = seconds * 1000
+
+
+@pytest.mark.parametrize('kind', [DiskWithDefault, DiskWithProperty])
+def test_slow_disk_begins_and_ends_for_a_subclass_that_defines_write_time(
+    simulation: Simulation, kind: type[Disk]
+) -> None:
+    disk = kind(simulation.timeline, Random(0), write_time=0.02)
+    simulation['n2'].restart(disk=disk)
+    simulation.run(1.0)
+    faults.SlowDisk('n2', 0.05).inject(simulation)
+    assert disk.write_time == 0.05
+    settle(simulation)
+    assert disk.write_time == 0.02
 
 
 def test_timer_of_a_custom_fault_outlasts_settle(simulation: Simulation) -> None:
