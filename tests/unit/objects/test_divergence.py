@@ -3,10 +3,12 @@
 import asyncio
 from dataclasses import dataclass, field
 from random import random
+from unittest.mock import AsyncMock
 
 import pytest
 
 from consensual import command
+from consensual.raft.errors import NoLeader
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import three_nodes
 
@@ -73,4 +75,18 @@ async def test_states_are_compared_regularly(caplog: pytest.LogCaptureFixture) -
         await asyncio.sleep(15.0)
         assert 'no state has a majority' not in caplog.text
         await asyncio.sleep(10.0)
+        assert 'no state has a majority' in caplog.text
+
+
+async def test_regular_comparisons_continue_after_one_has_failed(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with three_nodes(Tickets, verify_every=20.0) as (a, _, __):
+        await a.state.sell()
+        with monkeypatch.context() as patch:
+            patch.setattr(type(a.node.operations), 'verify', AsyncMock(side_effect=NoLeader('cut')))
+            await asyncio.sleep(25.0)
+        assert 'the states of the members were not compared: cut' in caplog.messages
+        assert 'no state has a majority' not in caplog.text
+        await asyncio.sleep(20.0)
         assert 'no state has a majority' in caplog.text
