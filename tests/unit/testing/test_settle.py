@@ -184,13 +184,16 @@ def test_settle_keeps_the_speeds_that_the_test_has_set(
     assert measure_speeds(simulation, simulation['n2']) == (0.5, 0.5)
 
 
+@pytest.mark.parametrize('has_equal_fault', [False, True])
 def test_settle_does_not_hurry_a_write_on_a_disk_that_the_test_has_made_slow(
-    simulation: Simulation,
+    simulation: Simulation, has_equal_fault: bool
 ) -> None:
     node = simulation['n2']
     simulation.run(1.0)
     last_index = node.disk.contents.last_index
     node.disk.write_time = 100.0
+    if has_equal_fault:
+        faults.SlowDisk('n2', 100.0).inject(simulation)
     simulation['n1'].execute('add', 1).result()
     simulation.run(0.05)
     settle(simulation)
@@ -249,6 +252,9 @@ def test_slow_disk_begins_and_ends_for_a_subclass_that_defines_write_time(
     assert disk.write_time == 0.05
     settle(simulation)
     assert disk.write_time == 0.02
+    disk.write_time = 0.01
+    settle(simulation)
+    assert disk.write_time == 0.01
 
 
 def test_timer_of_a_custom_fault_outlasts_settle(simulation: Simulation) -> None:
