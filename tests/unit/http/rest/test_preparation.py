@@ -1,0 +1,61 @@
+"""A command for a replicated object that arrives while the node prepares that object."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from consensual.collections import Queue
+from consensual.objects.machine import ObjectMachine
+from consensual.objects.preparation import Preparation
+from consensual.storage import MemoryStorage
+from tests.support.cluster import NodeCluster, urls_of
+from tests.support.http.serving import Client, ask, served
+from tests.support.storages import Gate
+
+pytestmark = pytest.mark.asyncio
+
+NOT_PREPARED = (
+    "'put' was not applied: a does not know yet which commands the other nodes support; retry later"
+)
+
+
+@asynccontextmanager
+async def unprepared_queue(cluster: NodeCluster, **options: Any) -> AsyncIterator[Client]:
+    """Add the node `a`, with a queue that is not prepared yet; yield an HTTP client of it."""
+    machine = ObjectMachine(Queue[int]())
+    node = cluster.make('a', state_machine=machine, **options)
+    preparation = Preparation(node, machine, timeout=600)
+    async with node, served(node) as client:
+        yield client
+    await preparation.wait_stopped()
+
+
+async def test_command_waits_for_the_preparation_once_there_is_a_leader() -> None:
+    """`consensual status --wait` can succeed just before the preparation."""
+    async with NodeCluster('') as cluster, unprepared_queue(cluster) as client:
+        await cluster['a'].operations.solo()
+        answer = await ask(client, 'POST', '/put?timeout=60', {'item': 1})
+        assert answer[:3] == (200, None, 1)
+        assert (await ask(client, 'POST', '/put?timeout=60', {'item': 2})).result == 2
+
+
+async def test_command_is_refused_if_the_preparation_outlasts_half_of_the_timeout() -> None:
+    gate = Gate()
+    storage = MemoryStorage(durable_after=gate)
+    async with NodeCluster('') as cluster, unprepared_queue(cluster, storage=storage) as client:
+        await cluster['a'].operations.solo()
+        gate.open.clear()
+        answer = await ask(client, 'POST', '/put?timeout=0.1', {'item': 1})
+        assert answer[:2] == (503, NOT_PREPARED)
+        gate.open.set()
+        assert (await ask(client, 'POST', '/put?timeout=60', {'item': 2})).result == 1
+
+
+async def test_command_is_refused_at_once_while_there_is_no_cluster() -> None:
+    async with NodeCluster('', peers=urls_of('ab')) as cluster, unprepared_queue(cluster) as client:
+        async with asyncio.timeout(25):  # less than half of the request's timeout
+            answer = await ask(client, 'POST', '/put?timeout=60', {'item': 1})
+        assert answer[:2] == (503, NOT_PREPARED)
