@@ -257,6 +257,22 @@ def test_slow_disk_begins_and_ends_for_a_subclass_that_defines_write_time(
     assert disk.write_time == 0.01
 
 
+@pytest.mark.parametrize('kind', [DiskWithDefault, DiskWithProperty])
+@pytest.mark.parametrize('has_second_fault', [False, True])
+def test_settle_keeps_the_write_time_that_was_set_on_a_subclass_after_a_fault(
+    simulation: Simulation, kind: type[Disk], has_second_fault: bool
+) -> None:
+    disk = kind(simulation.timeline, Random(0), write_time=0.02)
+    simulation['n2'].restart(disk=disk)
+    simulation.run(1.0)
+    faults.SlowDisk('n2', 0.05).inject(simulation)
+    disk.write_time = 0.01
+    if has_second_fault:
+        faults.SlowDisk('n2', 0.06).inject(simulation)
+    settle(simulation)
+    assert disk.write_time == 0.01
+
+
 def test_timer_of_a_custom_fault_outlasts_settle(simulation: Simulation) -> None:
     """`settle` cannot end such a fault, so its timer must."""
     ended = []
