@@ -4,7 +4,7 @@ The backup is an SQLite file, so etcd itself cannot restore it. Clients of etcd 
 of a database, followed by their SHA-256. SQLite ignores these 32 extra bytes at the end of a file.
 """
 
-from asyncio import Task, create_task, get_running_loop, shield
+from asyncio import Task, create_task, get_running_loop, wait
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from hashlib import file_digest
@@ -49,7 +49,9 @@ class BackupFiles:
         self._making = making = create_task(self._make())
         making.add_done_callback(self._handle_end)
         try:
-            data, checksum = await shield(making)
+            # On Python 3.14, `shield` would log an error that `_handle_end` reports, too.
+            await wait([making])
+            data, checksum = making.result()
             loop, chunks, remaining = get_running_loop(), chunks_of(data), len(data)
             while chunk := await loop.run_in_executor(own_threads, next, chunks, b''):
                 for start in range(0, len(chunk), CHUNK_SIZE):
@@ -57,8 +59,8 @@ class BackupFiles:
                     await send(_fields(chunk[start : start + CHUNK_SIZE], remaining))
             await send(_fields(checksum, 0))
         finally:
-            # The thread continues if the client disconnects. So the task is shielded, and other
-            # backups are rejected until it has ended, too.
+            # The thread continues if the client disconnects. So the task is not cancelled, and
+            # other backups are rejected until it has ended, too.
             making.add_done_callback(lambda _: release())
 
     async def _make(self) -> tuple[bytes, bytes]:

@@ -8,7 +8,7 @@ or by the end of its lease. An election works the same way: the oldest key has t
 etcd's client libraries use the same keys, so their locks and this module's exclude each other.
 """
 
-from asyncio import CancelledError, Future, Task, create_task, get_running_loop, shield, wait
+from asyncio import CancelledError, Future, Task, create_task, get_running_loop, wait
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -198,7 +198,9 @@ class Elections:
         ended = get_running_loop().create_future()
         self._waiting.add(ended)
         try:
-            (text,) = (await shield(entering))['responses'][1]['records'].values()
+            # On Python 3.14, `shield` would log an error that `_withdraw` handles.
+            await wait([entering])
+            (text,) = entering.result()['responses'][1]['records'].values()
             created = int(parse_record(text).create_revision)
             return entry, created, await self._wait_for_turn(_queue_of(name), entry.key, created)
         except (CancelledError, EtcdError, ConsensualError):

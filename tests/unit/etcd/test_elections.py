@@ -10,10 +10,13 @@ from typing import Any
 import pytest
 
 from consensual.etcd.responses import base64
+from consensual.storage import MemoryStorage
 from tests.support.etcd import requests as by_json
 from tests.support.etcd.grpc_connection import GrpcClient, outcome_of
 from tests.support.etcd.requests import A, B, Stores
 from tests.support.etcd.served import served, served_store
+from tests.support.storages import Gate
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -80,6 +83,25 @@ async def test_client_that_stops_waiting_leaves_the_queue() -> None:
         assert await next_change(watch) == ('DELETE', key_of(2))
         assert (await client.ask('election/leader', {'name': A}))['kv']['key'] == key_of(1)
         assert not third.done()
+
+
+async def test_request_that_fails_after_its_client_has_left_is_not_reported() -> None:
+    """`asyncio.shield` would report the error to the event loop on Python 3.14."""
+    gate = Gate()
+    storage = MemoryStorage(durable_after=gate)
+    async with Stores('a', storage=storage) as cluster, served(cluster['a']) as port:
+        node = cluster['a']
+        await node.ensure_linearizable()
+        last_index = node.status.last_index
+        gate.open.clear()
+        unknown_lease = {'name': A, 'lease': 1}
+        locking = asyncio.create_task(port.api.calls['/lock/lock'](unknown_lease))
+        await until(lambda: node.status.last_index > last_index)
+        locking.cancel()
+        await asyncio.wait([locking])
+        gate.open.set()
+        await port.drain(60)
+        assert cluster.unhandled == []
 
 
 @pytest.mark.more
