@@ -10,6 +10,7 @@ import pytest
 from consensual.collections import Queue
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import Preparation
+from consensual.raft import Node
 from consensual.storage import MemoryStorage
 from tests.support.cluster import NodeCluster, urls_of
 from tests.support.http.serving import Client, ask, served
@@ -52,6 +53,24 @@ async def test_command_is_refused_if_the_preparation_outlasts_half_of_the_timeou
         assert answer[:2] == (503, NOT_PREPARED)
         gate.open.set()
         assert (await ask(client, 'POST', '/put?timeout=60', {'item': 2})).result == 1
+
+
+async def test_command_gets_the_part_of_the_timeout_that_the_preparation_has_left(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    timeouts = []
+    execute = Node.execute
+
+    async def record_timeout(node: Node, action: str, parameters: Any, *, timeout: float) -> Any:
+        if action == 'put':
+            timeouts.append(timeout)
+        return await execute(node, action, parameters, timeout=timeout)
+
+    monkeypatch.setattr(Node, 'execute', record_timeout)
+    async with NodeCluster('') as cluster, unprepared_queue(cluster) as client:
+        await cluster['a'].operations.solo()
+        assert (await ask(client, 'POST', '/put?timeout=60', {'item': 1})).status == 200
+    assert 30 < timeouts[-1] <= 60
 
 
 async def test_command_is_refused_at_once_while_there_is_no_cluster() -> None:
