@@ -273,6 +273,27 @@ def test_settle_keeps_the_write_time_that_was_set_on_a_subclass_after_a_fault(
     assert disk.write_time == 0.01
 
 
+class WearingDisk(DiskWithProperty):
+    """Is a little slower each time that its `write_time` is read."""
+
+    reads = 0
+
+    @DiskWithProperty.write_time.getter
+    def write_time(self) -> float:
+        self.reads += 1
+        return self.milliseconds / 1000 + self.reads * 1e-6
+
+
+def test_settle_leaves_a_disk_of_varying_speed_alone_without_a_fault(
+    simulation: Simulation,
+) -> None:
+    disk = WearingDisk(simulation.timeline, Random(0), write_time=0.02)
+    simulation['n2'].restart(disk=disk)
+    simulation.run(1.0)
+    settle(simulation)
+    assert disk.milliseconds == 20
+
+
 def test_timer_of_a_custom_fault_outlasts_settle(simulation: Simulation) -> None:
     """`settle` cannot end such a fault, so its timer must."""
     ended = []
