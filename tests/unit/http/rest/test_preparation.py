@@ -15,6 +15,7 @@ from consensual.storage import MemoryStorage
 from tests.support.cluster import NodeCluster, urls_of
 from tests.support.http.serving import Client, ask, served
 from tests.support.storages import Gate
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -71,6 +72,25 @@ async def test_command_gets_the_part_of_the_timeout_that_the_preparation_has_lef
         await cluster['a'].operations.solo()
         assert (await ask(client, 'POST', '/put?timeout=60', {'item': 1})).status == 200
     assert 30 < timeouts[-1] <= 60
+
+
+async def test_waiting_command_does_not_reach_a_cluster_that_has_replaced_its_own() -> None:
+    gate = Gate()
+    storage = MemoryStorage(durable_after=gate)
+    async with NodeCluster('') as cluster, unprepared_queue(cluster, storage=storage) as client:
+        node = cluster['a']
+        await node.operations.solo()
+        await node.ensure_linearizable()
+        before = node.status
+        gate.open.clear()
+        path = f'/put?timeout=60&cluster={before.cluster_id}'
+        waiting = asyncio.create_task(ask(client, 'POST', path, {'item': 1}))
+        await until(lambda: node.status.last_index > before.last_index)  # the initial state
+        replacing = asyncio.create_task(node.operations.solo())
+        await until(lambda: node.status.cluster_id != before.cluster_id)
+        gate.open.set()
+        await replacing
+        assert (await waiting)[:2] == (503, NOT_PREPARED)
 
 
 async def test_command_is_refused_at_once_while_there_is_no_cluster() -> None:
