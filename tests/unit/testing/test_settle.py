@@ -252,9 +252,9 @@ def test_slow_disk_begins_and_ends_for_a_subclass_that_defines_write_time(
     assert disk.write_time == 0.05
     settle(simulation)
     assert disk.write_time == 0.02
-    disk.write_time = 0.01
+    disk.write_time = 0.05  # as the fault did, but directly
     settle(simulation)
-    assert disk.write_time == 0.01
+    assert disk.write_time == 0.05
 
 
 @pytest.mark.parametrize('kind', [DiskWithDefault, DiskWithProperty])

@@ -35,6 +35,21 @@ async def unprepared_queue(cluster: NodeCluster, **options: Any) -> AsyncIterato
     await preparation.wait_stopped()
 
 
+@pytest.fixture
+def timeouts(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """The timeout of each attempt to execute `put`."""
+    recorded = []
+    execute = Node.execute
+
+    async def record_timeout(node: Node, action: str, parameters: Any, *, timeout: float) -> Any:
+        if action == 'put':
+            recorded.append(timeout)
+        return await execute(node, action, parameters, timeout=timeout)
+
+    monkeypatch.setattr(Node, 'execute', record_timeout)
+    return recorded
+
+
 async def test_command_waits_for_the_preparation_once_there_is_a_leader() -> None:
     """`consensual status --wait` can succeed just before the preparation."""
     async with NodeCluster('') as cluster, unprepared_queue(cluster) as client:
@@ -44,30 +59,24 @@ async def test_command_waits_for_the_preparation_once_there_is_a_leader() -> Non
         assert (await ask(client, 'POST', '/put?timeout=60', {'item': 2})).result == 2
 
 
-async def test_command_is_refused_if_the_preparation_outlasts_half_of_the_timeout() -> None:
+async def test_command_is_refused_if_the_preparation_outlasts_half_of_the_timeout(
+    timeouts: list[float],
+) -> None:
     gate = Gate()
     storage = MemoryStorage(durable_after=gate)
     async with NodeCluster('') as cluster, unprepared_queue(cluster, storage=storage) as client:
         await cluster['a'].operations.solo()
         gate.open.clear()
         answer = await ask(client, 'POST', '/put?timeout=0.1', {'item': 1})
-        assert answer[:2] == (503, NOT_PREPARED)
         gate.open.set()
+        assert answer[:2] == (503, NOT_PREPARED)
+        assert timeouts[-1] < timeouts[0]
         assert (await ask(client, 'POST', '/put?timeout=60', {'item': 2})).result == 1
 
 
 async def test_command_gets_the_part_of_the_timeout_that_the_preparation_has_left(
-    monkeypatch: pytest.MonkeyPatch,
+    timeouts: list[float],
 ) -> None:
-    timeouts = []
-    execute = Node.execute
-
-    async def record_timeout(node: Node, action: str, parameters: Any, *, timeout: float) -> Any:
-        if action == 'put':
-            timeouts.append(timeout)
-        return await execute(node, action, parameters, timeout=timeout)
-
-    monkeypatch.setattr(Node, 'execute', record_timeout)
     async with NodeCluster('') as cluster, unprepared_queue(cluster) as client:
         await cluster['a'].operations.solo()
         assert (await ask(client, 'POST', '/put?timeout=60', {'item': 1})).status == 200
@@ -98,3 +107,12 @@ async def test_command_is_refused_at_once_while_there_is_no_cluster() -> None:
         async with asyncio.timeout(25):  # less than half of the request's timeout
             answer = await ask(client, 'POST', '/put?timeout=60', {'item': 1})
         assert answer[:2] == (503, NOT_PREPARED)
+
+
+async def test_command_is_refused_without_a_second_attempt_while_there_is_no_leader(
+    timeouts: list[float],
+) -> None:
+    async with NodeCluster('') as cluster, unprepared_queue(cluster) as client:
+        answer = await ask(client, 'POST', '/put?timeout=60', {'item': 1})
+        assert answer[:2] == (503, NOT_PREPARED)
+    assert timeouts == [60]
