@@ -74,6 +74,31 @@ async def test_problem_that_ends_and_returns_is_logged_each_time(caplog) -> None
     ]
 
 
+async def test_leader_that_steps_down_does_not_call_its_dead_voters_well(caplog) -> None:
+    caplog.set_level('INFO')
+    async with NodeCluster('abc', heartbeat=1) as cluster:
+        found = [RAIN]
+        cluster['a'].add_check(lambda: found)
+        cluster.crash('c')
+        await asyncio.sleep(100)
+        assert 'c is not responding' in caplog.text
+        cluster.crash('b')
+        found.clear()
+        await asyncio.sleep(100)
+    ended = [message for message in caplog.messages if message.startswith('no longer')]
+    assert ended == ['no longer a problem: It rains.']
+
+
+async def test_leader_logs_that_a_silent_voter_is_back(caplog) -> None:
+    caplog.set_level('INFO')
+    async with NodeCluster('abc', heartbeat=1) as cluster:
+        cluster.crash('c')
+        await asyncio.sleep(100)
+        await cluster.recover('c').start()
+        await asyncio.sleep(65)
+    assert 'no longer a problem: c is not responding to the leader.' in caplog.messages
+
+
 async def test_stopped_node_logs_no_problems(caplog) -> None:
     async with NodeCluster('a', heartbeat=1) as cluster:
         cluster['a'].add_check(lambda: [RAIN])
