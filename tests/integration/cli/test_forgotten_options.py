@@ -36,3 +36,15 @@ async def test_restore_without_the_state_machine_names_that_option(tmp_path):
     async with killed_at_the_end(node := Program([sys.executable, '-m', 'consensual', *words])):
         await node.start('--restore', backup)
         await until(lambda: any('--state-machine (now' in line for line in node.log))
+
+
+async def test_attach_without_the_state_machine_names_that_option(tmp_path, capsys):
+    url, new = free_url(), free_url()
+    words = 'serve', '--url', new, '--data-dir', tmp_path
+    async with (
+        Cluster(url, peers=[url], state=Queue(), data=None),
+        killed_at_the_end(node := Program([sys.executable, '-m', 'consensual', *words])),
+    ):
+        await node.start()
+        assert await consensual('attach', new, '--node', url) == 1
+    assert "the members' --state-machine and --changes" in capsys.readouterr().err
