@@ -3,6 +3,7 @@
 import asyncio
 import traceback
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import pytest
 
@@ -121,6 +122,17 @@ async def test_put_many_advises_to_make_a_list_of_other_iterables(make):
     async with one_node(queue := Queue[str]()):
         with pytest.raises(InvalidParameters, match=r'pass list\(…\) as items$'):
             await queue.put_many(make(['a', 'b']))
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+async def test_put_many_advises_brackets_for_one_iterable_item():
+    async with one_node(queue := Queue[Point]()):
+        with pytest.raises(InvalidParameters, match=r'pass \[…\] as items$'):
+            await queue.put_many(Point(1, 2))
 
 
 @pytest.mark.parametrize('items', ['ann', {'ann': 1}, 7, [7]])
