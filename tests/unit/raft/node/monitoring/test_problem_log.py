@@ -83,10 +83,15 @@ async def test_leader_that_steps_down_does_not_call_its_dead_voters_well(caplog)
         await asyncio.sleep(100)
         assert 'c is not responding' in caplog.text
         cluster.crash('b')
-        found.clear()
         await asyncio.sleep(100)
-    ended = [message for message in caplog.messages if message.startswith('no longer')]
-    assert ended == ['no longer a problem: It rains.']
+        found.clear()
+        await asyncio.sleep(65)
+    unreported = 'no longer reported, now that a has stopped leading'
+    assert [message for message in caplog.messages if message.startswith('no longer')] == [
+        f'{unreported}: The cluster will lose its quorum if one more voter fails.',
+        f'{unreported}: c is not responding to the leader.',
+        'no longer a problem: It rains.',
+    ]
 
 
 async def test_leader_logs_that_a_silent_voter_is_back(caplog) -> None:
