@@ -38,7 +38,8 @@ async def test_restore_without_the_state_machine_names_that_option(tmp_path):
         await until(lambda: any('--state-machine (now' in line for line in node.log))
 
 
-async def test_attach_without_the_state_machine_names_that_option(tmp_path, capsys):
+@pytest.mark.parametrize('options', [(), ('--replica',)], ids=['voter', 'replica'])
+async def test_attach_without_the_state_machine_names_that_option(options, tmp_path, capsys):
     url, new = free_url(), free_url()
     words = 'serve', '--url', new, '--data-dir', tmp_path
     async with (
@@ -46,5 +47,5 @@ async def test_attach_without_the_state_machine_names_that_option(tmp_path, caps
         killed_at_the_end(node := Program([sys.executable, '-m', 'consensual', *words])),
     ):
         await node.start()
-        assert await consensual('attach', new, '--node', url) == 1
+        assert await consensual('attach', new, *options, '--node', url) == 1
     assert "the members' --state-machine and --changes" in capsys.readouterr().err

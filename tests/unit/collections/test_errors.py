@@ -135,6 +135,12 @@ async def test_put_many_advises_brackets_for_one_iterable_item():
             await queue.put_many(Point(1, 2))
 
 
+async def test_put_many_does_not_take_a_tuple_of_tuples_for_one_item():
+    async with one_node(queue := Queue[tuple]()):
+        with pytest.raises(InvalidParameters, match=r'pass list\(…\) as items$'):
+            await queue.put_many(((1, 2), (3, 4)))
+
+
 @pytest.mark.parametrize('items', ['ann', {'ann': 1}, 7, [7]])
 async def test_put_many_gives_no_advice_that_would_add_the_wrong_jobs(items):
     async with one_node(queue := Queue[str]()):
