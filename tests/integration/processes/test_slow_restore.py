@@ -4,6 +4,8 @@ import asyncio
 import sys
 
 import pytest
+from aiohttp import ClientResponse
+from prometheus_client.parser import text_string_to_metric_families
 
 from consensual.cli.rest_client import RestClient
 from consensual.http import Client
@@ -32,8 +34,16 @@ async def test_one_snapshot_is_enough(tmp_path, version):
     async def read_applied_index(url):
         return (await rest.ask_one(url, 'GET', '/status', timeout=60))['applied_index']
 
-    async def has_compacted():
-        return (await rest.ask_one(urls[0], 'GET', '/status'))['snapshot_index'] > 200
+    async def has_dropped_needed_entries():
+        """A snapshot is not enough: the leader keeps a peer's entries until it counts as silent."""
+        text = await rest.ask_one(urls[0], 'GET', '/metrics', receive=ClientResponse.text)
+        gauges = {
+            family.name: family.samples[0].value
+            for family in text_string_to_metric_families(text)
+            if family.samples
+        }
+        last_dropped = gauges['consensual_last_index'] - gauges['consensual_log_entries']
+        return last_dropped > index_at_kill
 
     def count_restores():
         return programs[2].log.count('is restoring\n')
@@ -50,9 +60,10 @@ async def test_one_snapshot_is_enough(tmp_path, version):
         await rest.ask_one(urls[0], 'POST', '/')
         await rest.ask_one(urls[0], 'POST', '/', [str(url) for url in urls[1:]])
         await programs[2].kill()
+        index_at_kill = (await rest.ask_one(urls[0], 'GET', '/status'))['last_index']
         async with Client(urls[:2], timeout=60) as client:
             writer = asyncio.create_task(write())
-            await wait_until(has_compacted)
+            await wait_until(has_dropped_needed_entries)
             await programs[2].start()
             assert await programs[2].has_printed('is restoring')
             await read_applied_index(urls[2])  # returns only after the restore
