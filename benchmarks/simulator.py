@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from time import perf_counter
 
 from consensual.testing import Simulation
-from consensual.testing.soak.cluster import Store
+from tests.soak.cluster import Store
 
 NODES = 5
 RUNS = {

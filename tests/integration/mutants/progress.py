@@ -1,4 +1,4 @@
-"""Mutants that `python -m consensual.testing soak --lasting` kills."""
+"""Mutants that `python -m tests.soak --lasting` kills."""
 
 from tests.integration.mutants.mutant import Edit, Mutant
 

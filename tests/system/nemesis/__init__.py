@@ -1,1 +1,1 @@
-"""The workload of `consensual.testing.soak` in real processes, under SIGKILL and SIGSTOP."""
+"""The workload of `tests.soak` in real processes, under SIGKILL and SIGSTOP."""

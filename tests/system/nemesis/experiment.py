@@ -19,9 +19,9 @@ import msgspec
 
 from consensual import Client
 from consensual.testing.free_ports import free_url
-from consensual.testing.soak.journal import Activity, Journal
-from consensual.testing.soak.judge import judge
-from consensual.testing.soak.workload import TTL, FinalState, World, read_final_state
+from tests.soak.journal import Activity, Journal
+from tests.soak.judge import judge
+from tests.soak.workload import TTL, FinalState, World, read_final_state
 from tests.system.nemesis.process import KINDS
 
 NODES, WORKERS = ('n0', 'n1', 'n2'), ('a0', 'a1', 'b0', 'b1')

@@ -15,8 +15,8 @@ from random import Random
 import msgspec
 
 from consensual import BlockingClient, Client, Cluster
-from consensual.testing.soak.journal import Activity, Journal
-from consensual.testing.soak.workload import CAPACITIES, TOPICS, Calls, News, Worker, World
+from tests.soak.journal import Activity, Journal
+from tests.soak.workload import CAPACITIES, TOPICS, Calls, News, Worker, World
 
 KINDS = [kind for topic in TOPICS for kind in topic]
 BULK_SIZE = 100

@@ -18,7 +18,7 @@ from consensual.storage.sqlite.writer import Database
 from consensual.testing.simulation.disk import Disk, MountedDisk
 from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak.cluster import Store
+from tests.soak.cluster import Store
 from tests.unit.simulation.tears import HEADER, mixed, torn_log
 
 FRAME = 24 + 4096

@@ -13,7 +13,7 @@ from consensual.raft.core.log import Command
 from consensual.raft.driver.requests import rounds
 from consensual.testing import LinkConditions, Simulation, draw_schedule, schedule_faults
 from consensual.testing.invariants.liveness import check_recovery
-from consensual.testing.soak.stress import TINY_LIMITS
+from tests.soak.stress import TINY_LIMITS
 from tests.support.bulk import Report
 from tests.support.marks import seeds
 

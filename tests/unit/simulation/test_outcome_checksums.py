@@ -7,7 +7,7 @@ import pytest
 
 from consensual.raft.driver.apply.checksums import Interval, OutcomeChecksums
 from consensual.raft.driver.checks import divergence
-from consensual.testing.soak.cluster import Store, draw_plan, run_plan
+from tests.soak.cluster import Store, draw_plan, run_plan
 
 Patch = pytest.MonkeyPatch
 

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from consensual.testing import Simulation
-from consensual.testing.__main__ import main
-from consensual.testing.soak.cluster import Store, draw_plan, run_plan, with_moves
-from consensual.testing.soak.moves import Move
+from tests.soak.__main__ import main
+from tests.soak.cluster import Store, draw_plan, run_plan, with_moves
+from tests.soak.moves import Move
 
 
 @pytest.mark.more
@@ -22,7 +22,7 @@ def test_soak_with_new_addresses_breaks_no_invariant(
 ) -> None:
     plan = with_moves(draw_plan(0, 8.0, has_replicas=True))
     assert any(isinstance(scheduled.fault, Move) for scheduled in plan.schedule)
-    status = main(['soak', '--addresses', '--seeds=2', '--seconds=8', f'--traces={tmp_path}'])
+    status = main(['--addresses', '--seeds=2', '--seconds=8', f'--traces={tmp_path}'])
     assert status == 0, capsys.readouterr().out
 
 

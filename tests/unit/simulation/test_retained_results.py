@@ -11,7 +11,7 @@ from consensual.raft.core.sessions import Sessions, acknowledge
 from consensual.raft.driver.background import results
 from consensual.raft.driver.background.results import KeptSize
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak.cluster import draw_plan, run_plan
+from tests.soak.cluster import draw_plan, run_plan
 
 
 @pytest.mark.parametrize(

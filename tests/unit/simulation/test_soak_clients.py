@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from consensual.testing.__main__ import main
-from consensual.testing.soak.deployment import run_deployment, run_store
-from consensual.testing.soak.journal import Activity
-from consensual.testing.soak.judge import judge
-from consensual.testing.soak.workload import FinalState
+from tests.soak.__main__ import main
+from tests.soak.deployment import run_deployment, run_store
+from tests.soak.journal import Activity
+from tests.soak.judge import judge
+from tests.soak.workload import FinalState
 from tests.support.marks import seeds
 
 
@@ -31,7 +31,7 @@ def test_locks_of_the_store_outlast_killed_holders_and_waiters(seed: int) -> Non
 
 @pytest.mark.more
 def test_command_line_runs_the_store(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(['soak', '--store', '--seeds', '1', '--seconds', '2']) == 0
+    assert main(['--store', '--seeds', '1', '--seconds', '2']) == 0
     assert str(run_store(0, 2)) in capsys.readouterr().out
 
 
@@ -44,7 +44,7 @@ def test_seed_gives_the_same_trace(tmp_path: Path) -> None:
 
 @pytest.mark.more
 def test_command_line_runs_it(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(['soak', '--clients', '--seeds', '1', '--seconds', '2']) == 0
+    assert main(['--clients', '--seeds', '1', '--seconds', '2']) == 0
     assert str(run_deployment(0, 2)) in capsys.readouterr().out
 
 

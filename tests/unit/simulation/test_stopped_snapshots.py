@@ -1,6 +1,6 @@
 """A node that stops just after it has begun a snapshot logs no error that is never retrieved."""
 
-from consensual.testing.soak.cluster import draw_plan, run_plan
+from tests.soak.cluster import draw_plan, run_plan
 
 
 def test_snapshot_that_waits_for_the_end_of_a_batch_ends_quietly() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from consensual.testing.soak.timeouts import run_timeouts
+from tests.soak.timeouts import run_timeouts
 from tests.support.marks import seeds
 
 

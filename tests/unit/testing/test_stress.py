@@ -16,9 +16,9 @@ from consensual.raft.core.state import Settings
 from consensual.raft.errors import NoLeader
 from consensual.testing import Simulation, faults
 from consensual.testing.faults.schedules import ScheduledFault
-from consensual.testing.soak.cluster import draw_plan, run_plan
-from consensual.testing.soak.late_messages import LateMessages
-from consensual.testing.soak.stress import TINY_LIMITS, Stress, draw_stress
+from tests.soak.cluster import draw_plan, run_plan
+from tests.soak.late_messages import LateMessages
+from tests.soak.stress import TINY_LIMITS, Stress, draw_stress
 from tests.support.core_values import SETTINGS
 from tests.support.ledger import Ledger
 

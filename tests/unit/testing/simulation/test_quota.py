@@ -7,7 +7,7 @@ import pytest
 from consensual import InvalidParameters, Overloaded, with_timeout
 from consensual.collections import Queue
 from consensual.testing import SimulatedNode, Simulation, settle
-from consensual.testing.soak.cluster import Store
+from tests.soak.cluster import Store
 
 
 def put_large_job(node: SimulatedNode[Queue[str]]) -> int:

@@ -30,8 +30,8 @@ from consensual.testing.simulation.names import url_of
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak.cluster import Report, Store, check_history, draw_request
-from consensual.testing.soak.streaming_disk import streaming_disks
+from tests.soak.cluster import Report, Store, check_history, draw_request
+from tests.soak.streaming_disk import streaming_disks
 
 VOTERS = 'n1', 'n2', 'n3'
 SPARE_NODES = 'n4', 'n5'

@@ -7,8 +7,8 @@ from itertools import accumulate, pairwise
 from math import inf
 
 from consensual.raft.calls.holding import CLEANUP_TIME
-from consensual.testing.soak.journal import Activity
-from consensual.testing.soak.workload import CAPACITIES, FinalState
+from tests.soak.journal import Activity
+from tests.soak.workload import CAPACITIES, FinalState
 
 Findings = Iterator[tuple[str, object]]
 """The names of broken rules, each with its evidence."""

@@ -27,8 +27,8 @@ from consensual.testing.faults.schedules import draw_schedule, schedule_faults
 from consensual.testing.invariants.liveness import check_recovery, start_all
 from consensual.testing.simulation.call import Call, ProcessCrashed
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak.cluster import Report, report_of
-from consensual.testing.soak.journal import OnPurpose
+from tests.soak.cluster import Report, report_of
+from tests.soak.journal import OnPurpose
 
 if TYPE_CHECKING:
     from consensual.testing.simulation.simulated_client import SimulatedClient
@@ -150,7 +150,7 @@ def _draw_limits(random: Random) -> _Limits:
 
 def run_pipeline(seed: int, seconds: float, trace: Path | None = None) -> Report:
     """Simulate one seed with `seconds` of faults. Save its trace if a path is given."""
-    limits = _draw_limits(Random(f'limits {seed}'))  # noqa: S311 - reproducible
+    limits = _draw_limits(Random(f'limits {seed}'))
     simulation = Simulation(
         Plant,
         seed=seed,

@@ -14,7 +14,7 @@ from consensual import ClusterError, command, prepare, with_timeout
 from consensual._host import timeouts
 from consensual.collections import Barrier, Counter, Group, List, Queue, Semaphore
 from consensual.raft.calls.holding import CLEANUP_TIME
-from consensual.testing.soak.journal import Activity, Journal, OnPurpose
+from tests.soak.journal import Activity, Journal, OnPurpose
 
 PERMITS = 2
 TTL = 2.0

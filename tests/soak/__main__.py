@@ -1,4 +1,4 @@
-"""The command line of the testing kit: `python -m consensual.testing soak`."""
+"""The command line of the soak test: `python -m tests.soak`."""
 
 import argparse
 import gc
@@ -11,17 +11,11 @@ from pathlib import Path
 
 from consensual._host.durations import parse_duration
 from consensual._host.shell import quote_path
-from consensual.testing.soak.cluster import (
-    Report,
-    draw_plan,
-    run_plan,
-    with_lasting_faults,
-    with_moves,
-)
-from consensual.testing.soak.deployment import run_deployment, run_store
-from consensual.testing.soak.pipelines import run_pipeline
-from consensual.testing.soak.plain_processors import run_plain_processors
-from consensual.testing.soak.timeouts import run_timeouts
+from tests.soak.cluster import Report, draw_plan, run_plan, with_lasting_faults, with_moves
+from tests.soak.deployment import run_deployment, run_store
+from tests.soak.pipelines import run_pipeline
+from tests.soak.plain_processors import run_plain_processors
+from tests.soak.timeouts import run_timeouts
 
 PROGRESS_INTERVAL = 5.0
 """Seconds of real time between two progress messages."""
@@ -31,46 +25,40 @@ EXTRA_EVERY = 4
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a command and return its exit status.
+    """Run the soak test, and return its exit status.
 
     The status is 0 if all checks passed, 1 if a check found a violation, and 130 after Ctrl-C. With
     invalid arguments, argparse exits with 2. An exception of a simulation is raised again.
     """
     parser = argparse.ArgumentParser(
-        prog='python -m consensual.testing',
-        description='Test the library with simulated clusters and random faults.',
-    )
-    commands = parser.add_subparsers(title='commands', required=True, metavar='COMMAND')
-    soak = commands.add_parser(
-        'soak',
+        prog='python -m tests.soak',
         usage='%(prog)s [options]',  # Python 3.11 puts all exclusive options on one line
-        help='run many simulations with random faults, and check all invariants',
         description='Run one simulation per seed: a cluster of three or five nodes in virtual '
         'time, with clients, random faults and membership changes. Check all invariants after each '
         'step, and each history for linearizability. Stop at the first simulation with a '
         'violation, save its trace, and print the command that repeats it.',
     )
-    soak.add_argument(
+    parser.add_argument(
         '--seeds', type=_positive(int), default=60, help='number of simulations (default: 60)'
     )
-    soak.add_argument(
+    parser.add_argument(
         '--seconds',
         type=_positive(_parse_seconds),
         default=20.0,
         metavar='DURATION',
         help='how long each simulation injects faults, in virtual time, such as 5m (default: 20s)',
     )
-    soak.add_argument(
+    parser.add_argument(
         '--from-seed', type=int, default=0, metavar='SEED', help='first seed (default: 0)'
     )
-    soak.add_argument(
+    parser.add_argument(
         '--traces',
         type=Path,
         default=Path(),
         metavar='DIRECTORY',
         help='directory in which to save the trace of a violation (default: the current directory)',
     )
-    scenario = soak.add_mutually_exclusive_group()
+    scenario = parser.add_mutually_exclusive_group()
     scenario.add_argument(
         '--replicas',
         action='store_const',
@@ -255,7 +243,7 @@ def _run_soak(
 
 def _soak_command(seed: int, seeds: int, options: str) -> str:
     """Return the command that runs `seeds` simulations, the first one with the seed `seed`."""
-    return f'python -m consensual.testing soak --from-seed {seed} --seeds {seeds} {options}'
+    return f'python -m tests.soak --from-seed {seed} --seeds {seeds} {options}'
 
 
 if __name__ == '__main__':

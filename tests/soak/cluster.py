@@ -26,17 +26,13 @@ from consensual.testing.linearizability.check import Undecided, Violation, check
 from consensual.testing.models import KeyValue
 from consensual.testing.simulation.clients import ClientRequest, Clients
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak.compound_faults import run_compound_faults
-from consensual.testing.soak.lasting_faults import (
-    LastingFaults,
-    draw_lasting_faults,
-    make_probe_commands,
-)
-from consensual.testing.soak.moves import draw_moves
-from consensual.testing.soak.replica_faults import draw_replica_faults
-from consensual.testing.soak.stragglers import make_snapshot_invariant, run_stragglers
-from consensual.testing.soak.streaming_disk import streaming_disks
-from consensual.testing.soak.stress import Stress, Tickets, draw_stress
+from tests.soak.compound_faults import run_compound_faults
+from tests.soak.lasting_faults import LastingFaults, draw_lasting_faults, make_probe_commands
+from tests.soak.moves import draw_moves
+from tests.soak.replica_faults import draw_replica_faults
+from tests.soak.stragglers import make_snapshot_invariant, run_stragglers
+from tests.soak.streaming_disk import streaming_disks
+from tests.soak.stress import Stress, Tickets, draw_stress
 
 KEYS = ('a', 'b', 'c')
 """The keys that clients use. They are few, so that operations conflict."""
@@ -308,7 +304,7 @@ def draw_plan(
         without reliable links.
     has_replicas: True for another plan, with replicas, promotions and demotions.
     """
-    random = Random(f'plan {seed}')  # noqa: S311 - reproducible
+    random = Random(f'plan {seed}')
     size = random.choice((3, 3, 5))
     names = tuple(f'n{number + 1}' for number in range(size))
     spare_nodes = tuple(f'n{size + number + 1}' for number in range(2))
@@ -344,7 +340,7 @@ def with_moves(plan: Plan) -> Plan:
 
     It keeps half of the other faults. With all of them, the cluster would rarely serve its clients.
     """
-    random = Random(f'moves {plan.seed}')  # noqa: S311 - reproducible
+    random = Random(f'moves {plan.seed}')
     moves = draw_moves(random, plan.names + plan.spare_nodes + plan.replicas, plan.seconds)
     kept = plan.schedule[::2]
     return replace(plan, schedule=[*kept, *(ScheduledFault(*move) for move in moves)])
@@ -352,7 +348,7 @@ def with_moves(plan: Plan) -> Plan:
 
 def with_lasting_faults(plan: Plan) -> Plan:
     """Return a plan with the same random faults, then lasting ones, and with streamed snapshots."""
-    random = Random(f'lasting faults {plan.seed}')  # noqa: S311 - reproducible
+    random = Random(f'lasting faults {plan.seed}')
     lasting = draw_lasting_faults(random)
     return replace(
         plan,

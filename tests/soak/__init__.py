@@ -1,4 +1,4 @@
-"""The library's test of itself: `python -m consensual.testing soak`. Applications need none of it.
+"""The library's test of itself: `python -m tests.soak`.
 
 It has these scenarios:
 

@@ -17,10 +17,10 @@ from consensual.testing.faults.schedules import ScheduledFault, draw_schedule, s
 from consensual.testing.invariants.liveness import check_recovery
 from consensual.testing.simulation.call import Call, ProcessCrashed
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak.cluster import Report, report_of
-from consensual.testing.soak.journal import Activity, Journal
-from consensual.testing.soak.judge import judge
-from consensual.testing.soak.workload import (
+from tests.soak.cluster import Report, report_of
+from tests.soak.journal import Activity, Journal
+from tests.soak.judge import judge
+from tests.soak.workload import (
     TOPICS,
     TTL,
     FinalState,

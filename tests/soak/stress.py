@@ -26,7 +26,7 @@ from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.network import LinkConditions
 from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak.late_messages import LateMessages
+from tests.soak.late_messages import LateMessages
 
 TINY_LIMITS: Mapping[str, tuple[int, ...]] = {
     'session_limit': (1, 2, 4, 8, 16),
@@ -125,7 +125,7 @@ def draw_stress(seed: int, seconds: float, *, has_large_values: bool) -> Stress:
 
     has_large_values: tiny chunks of a snapshot would then need thousands of messages.
     """
-    random = Random(f'stress {seed}')  # noqa: S311 - reproducible
+    random = Random(f'stress {seed}')
     names = random.sample([*TINY_LIMITS], random.randint(2, 8))
     if (
         random.random() < 0.5
@@ -133,7 +133,7 @@ def draw_stress(seed: int, seconds: float, *, has_large_values: bool) -> Stress:
         names.append('result_limit')
     limits = {name: random.choice(TINY_LIMITS[name]) for name in names}
     # From a generator of its own, so that the other values of a seed do not depend on it.
-    if log_limit := Random(f'log limit {seed}').choice(LOG_LIMITS):  # noqa: S311
+    if log_limit := Random(f'log limit {seed}').choice(LOG_LIMITS):
         limits['log_limit'] = log_limit
     if has_large_values:
         limits.pop('chunk_limit', None)

@@ -21,7 +21,7 @@ from consensual.testing.simulation.call import Call
 from consensual.testing.simulation.clients import ClientRequest, Clients
 from consensual.testing.simulation.node import SimulatedNode
 from consensual.testing.simulation.simulation import Simulation
-from consensual.testing.soak.cluster import (
+from tests.soak.cluster import (
     Plan,
     Report,
     Store,
@@ -30,7 +30,7 @@ from consensual.testing.soak.cluster import (
     draw_request,
     schedule_bursts,
 )
-from consensual.testing.soak.late_messages import LateMessages
+from tests.soak.late_messages import LateMessages
 
 ATTACH_TIMEOUT = 1
 """Seconds of silence after which a learner is dropped, so that a short cut suffices."""
