@@ -58,7 +58,7 @@ SHORT_CONSTANTS = {
     'core.progress.LATENESS': 1,
     'core.progress.SLOW_AFTER': 1,
     'core.upgrades.UPGRADE_DELAY': 2.0,
-    'driver.apply.applier.MAX_LOOP_TIME': -1.0,  # virtual time stands still during a slice
+    'driver.apply.worker.MAX_LOOP_TIME': -1.0,  # virtual time stands still during a slice
     'driver.apply.capture.SLICE_TIME': -1.0,
     'driver.apply.capture.DISK_PATIENCE': 0.0,
     'driver.apply.capture.LONG_PAUSE': 0.0,

@@ -3,6 +3,7 @@
 from tests.integration.mutants.mutant import Edit, Mutant
 
 APPLIER, DISPUTES = 'driver/apply/applier.py', 'driver/checks/disputes.py'
+WORKER = 'driver/apply/worker.py'
 NESTED = 'tests/unit/raft/node/lifecycle/test_nested_turns.py'
 PROCESSORS = 'tests/unit/raft/node/processors'
 DISPUTED = 'tests/unit/raft/node/divergence/test_disputes.py'
@@ -39,7 +40,7 @@ OVERLAPS = (
     _tested(
         'backlog_enters_a_capture',
         Edit(
-            APPLIER,
+            WORKER,
             '                    await self._until_free()\n',
             '                    pass\n',
         ),
@@ -48,13 +49,13 @@ OVERLAPS = (
     ),
     _tested(
         'handler_ends_inside_a_turn',
-        Edit(APPLIER, 'await self._until_free()\n        return', 'pass\n        return'),
+        Edit(WORKER, 'await self._until_free()\n        return', 'pass\n        return'),
         'async_command_that_returns_inside_a_turn_ends_after_that_turn',
         NESTED,
     ),
     _tested(
         'stop_waits_for_its_own_nested_loop',
-        Edit(APPLIER, 'self.section.wake_waiters()', 'pass'),
+        Edit(WORKER, 'self._section.wake_waiters()', 'pass'),
         'stop_that_is_awaited_in_a_nested_loop_ends',
         NESTED,
     ),
@@ -72,7 +73,7 @@ OVERLAPS = (
     ),
     _tested(
         'handlers_starve_a_reader',
-        Edit(APPLIER, 'if has_woken_readers or loop.time() > end:', 'if loop.time() > end:'),
+        Edit(WORKER, 'if has_woken_readers or loop.time() > end:', 'if loop.time() > end:'),
         'reader_waits_for_no_handler_but_the_running_one',
         NESTED,
     ),

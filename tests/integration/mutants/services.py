@@ -139,7 +139,7 @@ SERVICES = (
         Edit(
             APPLIER,
             '            self._sessions.open(index, self.session_limit)',
-            '            self._loop.call_later(0.02, self._sessions.open, index)',
+            '            loop.call_later(0.02, self._sessions.open, index)',
         ),
         "the session table follows the log's order (thesis §6.3)",
         50,
@@ -181,9 +181,9 @@ SERVICES = (
     Mutant(
         'applies_while_another_is_awaited',
         Edit(
-            APPLIER,
-            '        if self._drain_task is not None or not self._can_apply:',
-            '        if not self._can_apply:',
+            'driver/apply/worker.py',
+            '        if self._draining is not None or not applier.can_apply:',
+            '        if not applier.can_apply:',
         ),
         'commands are applied one after another (§5.3, docs/design.md §2)',
         50,
