@@ -54,7 +54,7 @@ async def handle(item):
 @pytest.mark.parametrize(
     ('delays', 'priority', 'warnings', 'has_run'),
     [
-        pytest.param([6] * 3, 0, 1, False, id='starvation'),
+        pytest.param([6] * 3, 0, 1, True, id='a job that keeps returning lets other jobs pass'),
         pytest.param([6] * 3, 1, 1, True, id='a lower priority lets other jobs pass'),
         pytest.param([20] * 3, 0, 0, True, id='time to spare'),
         pytest.param([3600] * 16, 0, 0, True, id='each job is postponed once'),
