@@ -1,7 +1,7 @@
 """The public names, parameters, defaults and options of a release, and what another one lacks.
 
 As a program, this prints them for the package that it can import. Its arguments are the paths of
-the public names. `test_programs` runs it with the code of the last release, and with the present.
+the public names. `test_surface` runs it with the code of the last release, and with the present.
 """
 
 import argparse

@@ -134,7 +134,8 @@ def target_of(name: str, node: Node) -> tuple[OpenConnection, list[tuple[int, by
         messages += [(0, encode(REQUESTS[:count])) for count in range(4)]
         return partial(accept, ClientServer(node, Open()).serve), messages
     messages = [
-        (0, encode(protocol.Answers('http://a:1', 'x', ANSWERS[:count]))) for count in range(5)
+        (0, encode(protocol.Answers('http://a:1', 'x', ANSWERS[:count], 2, False)))
+        for count in range(5)
     ]
     return connect, messages
 

@@ -46,7 +46,7 @@ async def fake_node(data: bytes) -> AsyncIterator[tuple[URL, list[bytes]]]:
     async def serve(connection: RawConnection) -> None:
         await connection.accept()
         await connection.receive()
-        connection.send(0, data=encode(Answers(str(url), 'cluster', [])))
+        connection.send(0, data=encode(Answers(str(url), 'cluster', [], 2, False)))
         while (message := await connection.receive()).kind == 0:
             received.append(message.data)
             connection.writer.write(data)
@@ -69,7 +69,9 @@ async def test_client_switches_to_another_node_after_invalid_data(number: int) -
 
 @pytest.mark.more
 async def test_answers_with_unknown_request_numbers_are_ignored() -> None:
-    forged = encode(Answers('', 'cluster', [Result(n, '"forged"') for n in range(100, 200)]))
+    forged = encode(
+        Answers('', 'cluster', [Result(n, '"forged"') for n in range(100, 200)], 2, False)
+    )
     async with (
         fake_node(frames_of(0, data=forged)) as (url, received),
         Client([url], timeout=0.5) as client,
@@ -92,7 +94,7 @@ async def test_client_that_is_closed_while_it_changes_to_the_leader_leaves_no_co
         await connection.accept()
         open_connections.add(connection)
         await connection.receive()
-        connection.send(0, data=encode(Answers(str(leader), 'cluster', [])))
+        connection.send(0, data=encode(Answers(str(leader), 'cluster', [], 2, False)))
         try:
             await connection.receive()
             is_disconnecting.set()

@@ -33,7 +33,7 @@ async def test_requests_that_are_made_together_share_a_message() -> None:
     async def serve(peer: RawConnection) -> None:
         await peer.accept()
         await peer.receive()
-        peer.send(0, data=encode(Answers('', 'cluster', [])))
+        peer.send(0, data=encode(Answers('', 'cluster', [], 2, False)))
         for _ in range(2):
             requests = decode_requests((await peer.receive()).data)
             received.append([request.number for request in requests])
@@ -63,7 +63,7 @@ async def test_full_message_is_sent_before_further_requests_are_made() -> None:
     async def serve(peer: RawConnection) -> None:
         await peer.accept()
         await peer.receive()
-        peer.send(0, data=encode(Answers('', 'cluster', [])))
+        peer.send(0, data=encode(Answers('', 'cluster', [], 2, False)))
         while sum(received) < 2 * MESSAGE_LENGTH + 3:
             received.append(len(decode_requests((await peer.receive()).data)))
 

@@ -207,3 +207,18 @@ def test_invalid_parameters_are_rejected_and_change_nothing(
     with pytest.raises(InvalidParameters, match=text):
         call(parameters)
     assert locks.machine.snapshot() == before
+
+
+def test_subclass_of_lock_can_reset_its_own_attributes() -> None:
+    class Audited(Lock):
+        def __init__(self) -> None:
+            super().__init__()
+            self.audit = ['created']
+
+        def reset(self) -> None:
+            super().reset()
+            self.audit.clear()
+
+    locks = Audited()
+    assert DrivenMachine(locks).acquire(name='door', owner='a', ttl=1)['acquired']
+    assert locks.audit == ['created']
