@@ -227,3 +227,36 @@ def test_many_calls_get_one_warning_that_names_the_function(site, caplog):
         site.node.spawn('cron', site.cron.run(site.schedule(f'job {number}')))
         site.simulation.run(0.1)
         assert caplog.text.count('run(load)') == (number >= 9)
+
+
+def test_list_with_the_name_of_a_job_of_another_call_is_not_used(site, caplog):
+    async def load():
+        return [Schedule('job', '0 9 * * *', print)]
+
+    site.node.spawn('fixed', site.cron.run(site.schedule()))
+    site.node.spawn('loaded', site.cron.run(load))
+    site.simulation.run(1)
+    for day in 4, 5:
+        site.visit(at(day, 9))
+    assert site.runs == [('job', at(4, 9), 1), ('job', at(5, 9), 1)]
+    assert "different job named 'job'" in caplog.text
+
+
+def test_two_calls_can_share_a_function_that_creates_its_jobs_anew(site, caplog):
+    async def load():
+        return [site.schedule()]
+
+    for name in 'ab':
+        site.node.spawn(name, site.cron.run(load))
+    site.simulation.run(6)
+    assert caplog.messages == []
+
+
+def test_two_functions_can_exchange_their_schedules(site):
+    first, second = Database(site.schedule('a')), Database(site.schedule('b'))
+    site.node.spawn('first', site.cron.run(first.load))
+    site.node.spawn('second', site.cron.run(second.load))
+    site.simulation.run(1)
+    first.rows, second.rows = [site.schedule('b'), site.schedule('c')], [site.schedule('a')]
+    site.simulation.run(12)
+    assert names(site) == ['a', 'b', 'c']

@@ -86,16 +86,19 @@ def test_triggers_do_not_keep_a_removed_schedule(site):
     assert names(site) == ['kept']
 
 
-def test_schedule_that_returns_while_its_process_waits_for_the_cluster_keeps_its_pause(site):
+def test_schedule_that_returns_while_its_process_waits_for_the_cluster_is_not_deleted(
+    site, monkeypatch
+):
     """One pass gives up 'other' and deletes 'job'. A cut network holds it between the two.
 
     'middle' links to 'other'. It has another owner, or the pass would begin by changing that link.
     """
+    monkeypatch.setattr(decisions, 'REMOVAL_DELAY', LONG)
     kept, job, middle, other = map(site.schedule, ['kept', 'job', 'middle', 'other'])
     site.start('c', middle, ttl=LONG)
     database = Database(kept, job)
     client = site.start('a', database.load, ttl=1)
-    site.call(site.cron.pause('job'))
+    run = site.call(site.cron.trigger('job'))
     database.rows = [kept]
     site.simulation.run(6)
     client.crash()
@@ -110,7 +113,7 @@ def test_schedule_that_returns_while_its_process_waits_for_the_cluster_keeps_its
     site.simulation.run(5)
     site.simulation.heal()
     site.simulation.run(20)
-    assert (site.status().is_paused, site.status().host) == (True, 'b')
+    assert (site.status().last_job, site.status().host) == (run, 'b')
 
 
 def test_process_forgets_the_last_of_its_schedules_also_under_a_new_lease(site):

@@ -66,10 +66,9 @@ async def test_call_ends_although_its_stop_is_cleared_during_the_grace_period():
         assert await asyncio.wait_for(task, 5) is None
 
 
-async def test_ended_call_does_not_conflict_with_the_next_one(caplog):
+async def test_ended_call_does_not_conflict_with_the_next_one():
     stop = asyncio.Event()
     stop.set()
     async with one_node(cron := Cron()):
         for job in print, repr:
-            await cron.run(Schedule('job', NEVER, job), stop=stop)
-    assert 'different jobs' not in caplog.text
+            assert await cron.run(Schedule('job', NEVER, job), stop=stop) is None
