@@ -15,10 +15,6 @@ from types import FunctionType, MethodType
 from consensual._host.logs import SafeLogger
 from consensual.raft import interfaces
 
-_ADVICE_FOR_MACHINES = (
-    'State can be lost. Override it in a subclass, and give that to the node without a proxy; see '
-    '"Extend a built-in machine" in the manual'
-)
 _ADVICE = {
     'post': 'Put your `send` in a wrapper without `post`; see "Wrap a sender" in the manual',
     'receive_directly': 'Set `receive_directly = None`; see "Sign or check messages" in the manual',
@@ -26,14 +22,7 @@ _ADVICE = {
         'If you encrypt, large snapshots are also stored in clear text: define an empty '
         '`async def stage(self, data)`. Otherwise see "Wrap a storage" in the manual'
     ),
-    'lend_state': _ADVICE_FOR_MACHINES,
-    'restore_in_steps': _ADVICE_FOR_MACHINES,
 }
-
-
-def overrides_only(cls: type, method: str, fast_path: str) -> bool:
-    """Return whether a class overrides `method`, but not its `fast_path`."""
-    return _find_first(cls.__mro__, fast_path, method) == method
 
 
 def check_sender(sender: object, logger: SafeLogger) -> None:
@@ -55,30 +44,14 @@ def check_storage(storage: interfaces.Storage, logger: SafeLogger, *, may_stream
     with suppress(Exception):
         is_streamed = may_stream and interfaces.streaming_of(storage) is not None
         load = 'load_streamed' if is_streamed else 'load'
-        warn_if_empty(storage, load, 'write', logger=logger)
+        _warn_if_empty(storage, load, 'write', logger=logger)
         # A layer that converts data must also convert it back. One that counts writes need not.
         is_staging = isinstance(storage, interfaces.SnapshotStaging)
         if is_staging and _find_skipped(storage, load, 'stage'):
             _warn_if_skipped(storage, 'write', 'stage', logger)
 
 
-def check_machine(machine: object, logger: SafeLogger, *, may_fork: bool) -> None:
-    """Warn of a state machine's skipped or empty methods, as `GuardedMachine` chooses them."""
-    with suppress(Exception):
-        warn_if_empty(machine, 'reset', logger=logger)
-        if not isinstance(machine, interfaces.SupportsSnapshot):
-            return
-        for method, fast_path, is_offered in (
-            ('snapshot', 'lend_state', may_fork and isinstance(machine, interfaces.LendsState)),
-            ('restore', 'restore_in_steps', isinstance(machine, interfaces.RestoresInSteps)),
-        ):
-            is_taken = is_offered and not overrides_only(type(machine), method, fast_path)
-            warn_if_empty(machine, fast_path if is_taken else method, logger=logger)
-            if is_taken:
-                _warn_if_skipped(machine, method, fast_path, logger)
-
-
-def warn_if_empty(target: object, *methods: str, logger: SafeLogger) -> None:
+def _warn_if_empty(target: object, *methods: str, logger: SafeLogger) -> None:
     """Warn of each of these methods that is inherited from an interface, where it has no body."""
     for name in methods:
         with suppress(Exception):
