@@ -1,0 +1,257 @@
+"""`jobs retry`, `drop`, `cancel` and `abort`: change one job, or many in batches."""
+
+import argparse
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from typing import Any
+
+from consensual.cli.admin import confirm, print_json
+from consensual.cli.jobs.filters import Job, JobFilter
+from consensual.cli.jobs.listing import note, note_unknown_fields
+from consensual.cli.jobs.queues import RemoteQueue, choose_queue
+from consensual.cli.rest_client import (
+    DONE,
+    FAILED,
+    MISUSED,
+    UNAVAILABLE,
+    UNKNOWN,
+    RequestError,
+    RestClient,
+)
+from consensual.cli.terminal import printable, progress
+
+CANCEL_BATCH_SIZE = 50
+"""Number of concurrent requests in `cancel --all`. The node batches them in its log.
+
+`cancel --all` does not use `consensual_change`, so that it works before protocol version 10."""
+
+BATCH_SIZE = 1000
+"""The number of ids in one `consensual_change`, which accepts no more."""
+
+_KEY_RULE = 'a failed job cannot be retried while another job has the same key'
+
+
+async def retry(client: RestClient, options: argparse.Namespace) -> int:
+    """Requeue failed jobs, or end the delay of delayed ones."""
+    _refuse_with_id(options, '--state', options.state)
+    queue = await choose_queue(client, options)
+    if options.id is not None:
+        await _retry_one(queue, options.id)
+        return _print_count(options, 'retried', 1)
+    summary = await queue.query('consensual_summary')
+    wanted = JobFilter(options.match)
+    if options.state == 'delayed':
+        numbers = await _find_ids(queue, ['delayed'], wanted, summary['last_id'])
+        total = len(numbers)
+        batches = _change_in_batches(queue, 'end_backoff', numbers)
+        rule = 'a delayed job that has never run can be retried only by its id'
+    else:
+        total, batches = await _plan_for_failed(queue, wanted, summary, 'retry_failed')
+        rule = _KEY_RULE
+    count = await _run_batches('retried', batches, total)
+    if count < total:
+        note(f'{total - count:,} job(s) were not retried: {rule}')
+    if options.match and options.state is None and summary['sizes']['delayed']:
+        note('only failed jobs were selected: for those in a backoff, add --state delayed')
+    if summary.get('is_paused'):
+        note('the queue is paused, so no job starts until you run `consensual jobs resume`')
+    return _print_count(options, 'retried', count)
+
+
+async def _retry_one(queue: RemoteQueue, number: int) -> None:
+    if await queue.execute('retry_failed', id=number):
+        return
+    job = await queue.find(number)
+    if job['state'] == 'delayed':
+        await queue.check_release()
+        if await queue.execute('consensual_run_now', id=number):
+            return
+        job = await queue.find(number)
+    is_blocked = job['state'] == 'failed'
+    rule = _KEY_RULE if is_blocked else 'only a failed or delayed job can be retried'
+    raise _wrong_state_error(job, rule)
+
+
+async def drop(client: RestClient, options: argparse.Namespace) -> int:
+    """Remove one failed job, all of them, or those that match."""
+    _refuse_with_id(options, '--older-than', options.older_than)
+    queue = await choose_queue(client, options)
+    if options.id is not None:
+        if await queue.execute('drop_failed', id=options.id):
+            return _print_count(options, 'dropped', 1)
+        rule = 'only a failed job can be dropped; for a ready or delayed one, use cancel'
+        raise _wrong_state_error(await queue.find(options.id), rule)
+    summary = await queue.query('consensual_summary')
+    wanted = JobFilter(options.match, options.older_than)
+    total, batches = await _plan_for_failed(queue, wanted, summary, 'drop_failed')
+    if not options.yes and not _confirm_removal(queue, total, ['failed'], wanted):
+        return FAILED
+    return _print_count(options, 'dropped', await _run_batches('dropped', batches, total))
+
+
+async def cancel(client: RestClient, options: argparse.Namespace) -> int:
+    """Remove one ready or delayed job, or many such jobs that were put before this call."""
+    _refuse_with_id(options, '--state', options.state)
+    queue = await choose_queue(client, options)
+    summary = await queue.query('consensual_summary')
+    if summary['has_own_cancel']:
+        raise _own_method_error(queue, 'cancel')
+    if options.id is not None:
+        if await queue.execute('cancel', id=options.id):
+            return _print_count(options, 'cancelled', 1)
+        rule = 'only a waiting job can be cancelled; if it is taken, use abort; if failed, use drop'
+        raise _wrong_state_error(await queue.find(options.id), rule)
+    # Read the delayed jobs first. Otherwise a job that becomes ready between the two passes would
+    # be missed.
+    states = [options.state] if options.state else ['delayed', 'ready']
+    wanted = JobFilter(options.match)
+    if wanted.has_conditions:
+        numbers = await _find_ids(queue, states, wanted, summary['last_id'])
+        total = len(numbers)
+        batches = _change_in_batches(queue, 'cancel', numbers)
+    else:
+        total = sum(summary['sizes'][state] for state in states)
+        batches = _cancel_all(queue, states, summary['last_id'])
+    if not options.yes and not _confirm_removal(queue, total, states, wanted):
+        return FAILED
+    count = await _run_batches('cancelled', batches, total)
+    if wanted.has_conditions and count < total:
+        note(f'{total - count:,} job(s) were not cancelled, because they were no longer waiting')
+    return _print_count(options, 'cancelled', count)
+
+
+async def abort(client: RestClient, options: argparse.Namespace) -> int:
+    """Cancel a waiting job, or have the worker of a running job stop it."""
+    queue = await choose_queue(client, options)
+    summary = await queue.query('consensual_summary')
+    if summary['has_own_abort']:
+        raise _own_method_error(queue, 'abort')
+    if not await queue.execute('abort', id=options.id):
+        raise _wrong_state_error(await queue.find(options.id), 'to remove a failed job, use drop')
+    with suppress(RequestError):  # the exit status must say that the job was aborted
+        if await queue.query('consensual_end', id=options.id) is None:
+            note(f'job {options.id} stays taken until its handler has ended')
+    return _print_count(options, 'aborted', 1)
+
+
+def _refuse_with_id(options: argparse.Namespace, option: str, value: object) -> None:
+    if value is not None and options.id is not None:
+        raise RequestError(f'{option} needs --all or --match: omit it for a single job', MISUSED)
+
+
+def _own_method_error(queue: RemoteQueue, name: str) -> RequestError:
+    return RequestError(
+        f'the class of the queue {queue.name!r} has its own `{name}` method, which may behave '
+        'differently: look it up with `consensual describe`, and run it with `consensual call`',
+        FAILED,
+    )
+
+
+async def _plan_for_failed(
+    queue: RemoteQueue, wanted: JobFilter, summary: dict[str, Any], change: str
+) -> tuple[int, AsyncIterator[int]]:
+    """Return the number of wanted failed jobs, and the batches that retry or drop them."""
+    if not wanted.has_conditions:
+        return summary['sizes']['failed'], _sweep(queue, retries=change == 'retry_failed')
+    numbers = await _find_ids(queue, ['failed'], wanted, summary['last_id'])
+    return len(numbers), _change_in_batches(queue, change, numbers)
+
+
+async def _find_ids(
+    queue: RemoteQueue, states: Sequence[str], wanted: JobFilter, last_id: int
+) -> list[int]:
+    """Return the ids of the wanted jobs up to `last_id`, for `_change_in_batches`.
+
+    All ids are known before the first change, so that a removal touches only the jobs that the
+    operator has confirmed.
+    """
+    await queue.check_release()
+    numbers = set[int]()  # a job that changes its state can be read twice
+    with progress(lambda: f'read {wanted.examined:,} jobs, and selected {len(numbers):,}'):
+        for state in states:
+            async for page in queue.read(state, wanted, last_id=last_id):
+                numbers.update(job['id'] for job in page)
+    note_unknown_fields(wanted)
+    return sorted(numbers)
+
+
+async def _change_in_batches(
+    queue: RemoteQueue, change: str, numbers: list[int]
+) -> AsyncIterator[int]:
+    """Change these jobs with one command for each batch; yield how many each batch affected."""
+    for start in range(0, len(numbers), BATCH_SIZE):
+        batch = numbers[start : start + BATCH_SIZE]
+        yield await queue.execute('consensual_change', change=change, ids=batch)
+
+
+async def _sweep(queue: RemoteQueue, *, retries: bool) -> AsyncIterator[int]:
+    """Retry or drop all failed jobs in batches; yield how many jobs each batch affected."""
+    after = 0
+    while after is not None:
+        count, after = await queue.execute('consensual_sweep', after=after, retries=retries)
+        yield count
+
+
+async def _cancel_all(
+    queue: RemoteQueue, states: Sequence[str], last_id: int
+) -> AsyncIterator[int]:
+    """Cancel jobs with ids up to `last_id` in batches; yield how many each batch cancelled."""
+    for state in states:
+        async for page in queue.read(state, JobFilter(), last_id=last_id):
+            numbers = [job['id'] for job in page]
+            for start in range(0, len(numbers), CANCEL_BATCH_SIZE):
+                step = numbers[start : start + CANCEL_BATCH_SIZE]
+                calls = [queue.execute('cancel', id=number) for number in step]
+                outcomes = await asyncio.gather(*calls, return_exceptions=True)
+                yield outcomes.count(True)
+                if errors := [each for each in outcomes if isinstance(each, BaseException)]:
+                    raise max(errors, key=_may_have_changed)
+
+
+def _may_have_changed(error: BaseException) -> bool:
+    return not isinstance(error, RequestError) or error.status == UNKNOWN
+
+
+async def _run_batches(verb: str, steps: AsyncIterator[int], total: int) -> int:
+    """Run a bulk operation with a progress line, and return the number of affected jobs.
+
+    steps: yields the number of jobs that each batch affected.
+    """
+    count = 0
+    try:
+        with progress(lambda: f'{verb} {count:,} of {total:,} jobs'):
+            async for step in steps:
+                count += step
+    except RequestError as error:
+        if not count:
+            raise
+        # `UNAVAILABLE` would promise that nothing was changed, but earlier batches have succeeded.
+        status = UNKNOWN if error.status == UNAVAILABLE else error.status
+        text = f'stopped after {count:,} job(s) were {verb}: {error}'
+        raise RequestError(text, status) from error
+    return count
+
+
+def _confirm_removal(
+    queue: RemoteQueue, count: int, states: Sequence[str], wanted: JobFilter
+) -> bool:
+    jobs = f'{" and ".join(states)} jobs of the queue {queue.name!r}'
+    if not wanted.has_conditions:
+        return confirm(printable(f'All {jobs} will be permanently removed (currently {count:,}).'))
+    if not count:
+        return True
+    selected = f'{count:,} of the {wanted.examined:,} {jobs}'
+    return confirm(printable(f'{selected} will be permanently removed.'))
+
+
+def _wrong_state_error(job: Job, rule: str) -> RequestError:
+    return RequestError(f'job {job["id"]} is in the state {job["state"]}: {rule}', FAILED)
+
+
+def _print_count(options: argparse.Namespace, verb: str, count: int) -> int:
+    if options.json:
+        print_json({verb: count})
+    else:
+        print(f'{verb} {count:,} {"job" if count == 1 else "jobs"}')
+    return DONE

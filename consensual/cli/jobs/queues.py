@@ -1,0 +1,180 @@
+"""Finds the queues of a cluster, and calls their methods through the REST API."""
+
+import argparse
+import asyncio
+import sys
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec import convert
+
+from consensual.cli.admin import run_command_or_query
+from consensual.cli.describe import PATH
+from consensual.cli.jobs.filters import Job, JobFilter
+from consensual.cli.rest_client import FAILED, MISUSED, Denied, RequestError, RestClient, Status
+from consensual.raft.overview import Overview
+
+ROOT = '.'
+"""The name of a queue that is the replicated object itself."""
+
+
+class RemoteQueue:
+    """Calls the methods of one replicated queue through the REST API.
+
+    path: the queue's attribute path in the replicated object; '' if the object itself is the queue.
+    time: the cluster's current time, which is used to compute the ages of jobs.
+    is_of_cron: whether it holds the runs of a `Cron`.
+    """
+
+    def __init__(
+        self,
+        client: RestClient,
+        options: argparse.Namespace,
+        path: str,
+        time: float,
+        *,
+        is_of_cron: bool,
+    ) -> None:
+        self.name = path or ROOT
+        self.is_of_cron = is_of_cron
+        self._prefix = f'{path}.' if path else ''
+        self._call = partial(run_command_or_query, client, options)
+        self._clock = asyncio.get_running_loop().time
+        self._clock_offset = time - self._clock()
+
+    async def query(self, method: str, **arguments: object) -> Any:
+        """Run a query, and return its result."""
+        return await self._call(self._prefix + method, arguments, is_change=False)
+
+    async def execute(self, method: str, **arguments: object) -> Any:
+        """Run a command, and return its result."""
+        return await self._call(self._prefix + method, arguments, is_change=True)
+
+    async def check_release(self) -> None:
+        """Raise `RequestError` if the node is too old to pause a queue, or to change given jobs."""
+        if 'is_paused' not in await self.query('consensual_summary'):
+            raise RequestError(
+                'nothing was changed, because the node is running an earlier release: upgrade all '
+                'members, and run `consensual upgrade`',
+                FAILED,
+            )
+
+    async def read(
+        self,
+        state: str | None,
+        wanted: JobFilter,
+        after: int = 0,
+        limit: int = sys.maxsize,
+        last_id: int = sys.maxsize,
+    ) -> AsyncIterator[list[Job]]:
+        """Yield pages of the wanted jobs with ids greater than `after`, up to `limit` in total.
+
+        last_id: later jobs are ignored, so that a busy producer cannot prolong the reading.
+        """
+        while limit > 0 and after < last_id:
+            size = sys.maxsize if wanted.has_conditions else limit
+            page = await self.query('consensual_jobs', state=state, after=after, limit=size)
+            jobs = wanted.select(
+                [self._with_ages(job) for job in page['jobs'] if job['id'] <= last_id]
+            )
+            yield jobs[:limit]
+            if page['next_after'] is None:
+                return
+            after = page['next_after']
+            limit -= len(jobs)
+
+    async def find(self, number: int) -> Job:
+        """Return a job. Raises `RequestError` if the queue does not have it."""
+        page = await self.query('consensual_jobs', state=None, after=number - 1, limit=1)
+        if not page['jobs'] or page['jobs'][0]['id'] != number:
+            reasons = 'never existed, has finished, or was cancelled or dropped'
+            text = f'has no job {number}: the job {reasons}'
+            if self.name == ROOT:
+                raise RequestError(f'the queue {text}', FAILED)
+            raise RequestError(f'the queue {self.name!r} {text}, or is in another --queue', FAILED)
+        return self._with_ages(page['jobs'][0])
+
+    async def add_holders(self, jobs: list[Job]) -> None:
+        """Add `process` and `taken_for` (in seconds) to each job. They are None unless known."""
+        for job in jobs:
+            job.update(process=None, taken_for=None)
+        taken = {job['id']: job for job in jobs if job['state'] == 'taken'}
+        if not taken:
+            return
+        with suppress(RequestError):  # a proxy may hide the query
+            for number, process, since in await self.query('consensual_holders', ids=[*taken]):
+                taken[number].update(process=process, taken_for=self._find_age(since))
+
+    def _find_age(self, since: float | None) -> float | None:
+        now = self._clock() + self._clock_offset
+        return None if since is None else round(max(0.0, now - since), 1)
+
+    def _with_ages(self, job: Job) -> Job:
+        now = self._clock() + self._clock_offset
+        ready_at = job.pop('ready_at')
+        failed_at = job.pop('failed_at')
+        since = ready_at if job['state'] == 'ready' else failed_at
+        job['age'] = self._find_age(since)
+        job['due_in'] = round(max(0.0, ready_at - now), 1) if job['state'] == 'delayed' else None
+        return job
+
+
+async def find_queues(client: RestClient, options: argparse.Namespace) -> list[RemoteQueue]:
+    """Return the queue selected by --queue, or all queues if that option is not given."""
+    overview = convert(await client.ask('GET', PATH, timeout=options.timeout), Overview)
+    if overview.time is None:
+        raise RequestError(
+            'the node cannot list jobs, because it has stopped: choose another node with --node',
+            FAILED,
+        )
+    queues = {}
+    crons = find_crons(overview)
+    for method in overview.methods:
+        path, _, name = method.name.rpartition('.')
+        if name == 'consensual_jobs':
+            queue = RemoteQueue(client, options, path, overview.time, is_of_cron=path in crons)
+            queues[queue.name] = queue
+    if not queues:
+        raise RequestError(
+            'the cluster has no queue: `consensual describe` lists what it offers. For a queue, '
+            'start a new cluster with `serve --state-machine consensual.collections:Queue`',
+            FAILED,
+        )
+    if options.queue is None:
+        return [*queues.values()]
+    if options.queue not in queues:
+        advice = f'choose one of {", ".join(queues)}'
+        if list(queues) == [ROOT]:
+            advice = 'the only queue has no name, so omit --queue'
+        raise RequestError(f'there is no queue {options.queue!r}: {advice}', MISUSED)
+    return [queues[options.queue]]
+
+
+def find_crons(overview: Overview) -> dict[str, str]:
+    """Return the prefix of the methods of each `Cron`, by the name of its queue."""
+    prefixes = {}
+    for method in overview.methods:
+        path, dot, name = method.name.rpartition('.')
+        if name == 'consensual_swap':
+            prefixes[f'{path}{dot}runs'] = path + dot
+    return prefixes
+
+
+async def choose_cluster(client: RestClient, options: argparse.Namespace) -> Status:
+    """Fetch a node's status, so that the client stays with its cluster even with a single URL."""
+    status = {}
+    with suppress(Denied):  # a proxy or the token may hide the status
+        status = await client.fetch_status(options.timeout)
+    return status
+
+
+async def choose_queue(client: RestClient, options: argparse.Namespace) -> RemoteQueue:
+    """Return the only queue, or the one that --queue selects."""
+    await choose_cluster(client, options)
+    queues = await find_queues(client, options)
+    if len(queues) > 1:
+        names = ', '.join(queue.name for queue in queues)
+        raise RequestError(f'there are several queues: pass --queue with one of {names}', MISUSED)
+    return queues[0]
