@@ -1,12 +1,11 @@
-"""Mutants of the rules that keep commands, captures and reads apart, and of disputed failures."""
+"""Mutants of the rules that keep commands, captures and reads apart."""
 
 from tests.integration.mutants.mutant import Edit, Mutant
 
-APPLIER, DISPUTES = 'driver/apply/applier.py', 'driver/checks/disputes.py'
+APPLIER = 'driver/apply/applier.py'
 WORKER = 'driver/apply/worker.py'
 NESTED = 'tests/unit/raft/node/lifecycle/test_nested_turns.py'
 PROCESSORS = 'tests/unit/raft/node/processors'
-DISPUTED = 'tests/unit/raft/node/divergence/test_disputes.py'
 
 
 def _tested(name: str, edit: Edit, test: str, file: str) -> Mutant:
@@ -82,29 +81,5 @@ OVERLAPS = (
         Edit(APPLIER, '            self._fail_half_applied(running.index)', '            pass'),
         'async_command_is_not_repeated_after_ctrl_c',
         f'{PROCESSORS}/test_interrupted_applier.py',
-    ),
-    _tested(
-        'snapshot_ignores_a_dispute',
-        Edit('driver/background/snapshots.py', 'and not self._awaits_comparison', 'and True'),
-        'leader_keeps_its_log_if_its_only_running_follower_has_the_write',
-        DISPUTED,
-    ),
-    _tested(
-        'other_version_is_a_witness',
-        Edit(DISPUTES, '= application_of(report) == application_of(own)', '= True'),
-        'voter_with_another_version_of_the_application_is_no_witness',
-        DISPUTED,
-    ),
-    _tested(
-        'failed_digest_settles_a_dispute',
-        Edit(DISPUTES, 'if is_lost is None and self._attempts < MAX_ATTEMPTS:', 'if False:'),
-        'comparison_is_repeated_if_a_digest_has_failed',
-        DISPUTED,
-    ),
-    _tested(
-        'delayed_snapshot_covers_a_newer_failure',
-        Edit(DISPUTES, 'may_extend=is_first', 'may_extend=False'),
-        'write_that_is_lost_during_a_comparison_delays_the_snapshot_again',
-        DISPUTED,
     ),
 )

@@ -7,6 +7,7 @@ node adds checks of its own, for example of its certificate.
 
 from collections.abc import Iterable, Iterator
 
+from msgspec.structs import replace
 from yarl import URL
 
 from consensual._host.logs import escape, shorten
@@ -23,6 +24,7 @@ from consensual.raft.core.replication import find_failure
 from consensual.raft.core.roles import Leader
 from consensual.raft.core.routing import was_voter
 from consensual.raft.core.state import Settings, State
+from consensual.raft.driver.apply.doubts import Doubt
 from consensual.raft.driver.apply.failures import ChangedPast
 from consensual.raft.driver.monitoring.status import NodeStatus
 from consensual.raft.guards.urls import id_of, is_among
@@ -80,8 +82,25 @@ LOST_COMMAND = 'replay'
 """The `Problem.kind` of a replay mismatch: a command had a different outcome after a restart."""
 
 
-def check_cluster(status: NodeStatus, state: State | None) -> Iterator[Problem]:
+def check_cluster(
+    status: NodeStatus, state: State | None, doubts: Iterable[Doubt] = ()
+) -> Iterator[Problem]:
     """Yield the problems of a node's membership and snapshot. A stopped node has no `state`."""
+    lasting = [it for it in doubts if it.is_lasting and it.finding in status.obstacles]
+    for doubt in lasting:
+        text = f'{status.id} serves no reads or results: {doubt.finding}.'
+        yield Problem('state', text, doubt.advice)
+    yield from _check_membership(_without_obstacles(status, lasting), state)
+    yield from _check_snapshot(status, state)
+
+
+def _without_obstacles(status: NodeStatus, doubts: list[Doubt]) -> NodeStatus:
+    """Leave out the obstacles of these doubts, which waiting will not resolve."""
+    findings = {doubt.finding for doubt in doubts}
+    return replace(status, obstacles=tuple(it for it in status.obstacles if it not in findings))
+
+
+def _check_membership(status: NodeStatus, state: State | None) -> Iterator[Problem]:
     if state is not None:
         yield from _check_split(state)
         yield from _check_write(state)
@@ -97,6 +116,9 @@ def check_cluster(status: NodeStatus, state: State | None) -> Iterator[Problem]:
         yield from _check_files(state)
         if status.stable:
             yield from _check_peers(status, state.settings)
+
+
+def _check_snapshot(status: NodeStatus, state: State | None) -> Iterator[Problem]:
     if state is not None and state.is_snapshot_unreadable:
         yield Problem(
             'snapshot',
