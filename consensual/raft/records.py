@@ -27,7 +27,14 @@ from consensual.raft.core.log import (
 )
 from consensual.raft.core.routing import assign_to_node
 from consensual.raft.core.snapshot_data import STREAMED_SIZE, SnapshotData, chunks_of, streamed_data
-from consensual.raft.core.versions import PROTOCOL_2, PROTOCOL_3, PROTOCOL_4, RELEASE, Program
+from consensual.raft.core.versions import (
+    PROTOCOL_2,
+    PROTOCOL_3,
+    PROTOCOL_4,
+    RELEASE,
+    Program,
+    Trial,
+)
 
 __all__ = [
     'DOWNTIME',
@@ -53,6 +60,7 @@ __all__ = [
     'Stored',
     'STREAMED_SIZE',
     'TERMS',
+    'Trial',
     'VoterGroups',
     'Write',
     'assign_to_node',

@@ -386,7 +386,7 @@ def upgraded_leader() -> Core:
 
 def report_flag(core: Core, ids: str) -> bool:
     """Report that these members have the leader's flag; return whether the leader activates it."""
-    report = MemberProgram(core.state.settings.program, age=1e9, is_held=False)
+    report = MemberProgram(core.state.settings.program, is_held=False)
     core.step(ProgramsReported(configuration_index=1, reports={f'{it}1': report for it in ids}))
     return isinstance(core.entries[-1].payload, Reconfiguration)
 

@@ -91,7 +91,7 @@ UPGRADED = replace(SETTINGS, program=Program())
 
 def upgraded_members(core: Core) -> ProgramsReported:
     """Return the event that all members have long been running a later version."""
-    report = MemberProgram(Program(), age=1e9)
+    report = MemberProgram(Program())
     reports = {member.incarnation: report for member in core.state.configuration.members}
     return ProgramsReported(core.state.latest_configuration.index, reports)
 
