@@ -51,7 +51,8 @@ class Json(Form):
             return _JSON_SCALAR.write(value, rules)
         raise Misfit(
             f' contains {value!r:.200}, which is not a JSON value: `Any` allows None, bool, int, '
-            'float, str, lists, and dicts with str keys. For other values, annotate their type'
+            'float, str, lists, and dicts with str keys. For other values, annotate their type',
+            'not JSON',
         )
 
     def parse(self, text: Text, _: Rules) -> Any:

@@ -3,7 +3,6 @@
 This module changes nothing. `core.upgrades` decides when a version is activated.
 """
 
-import re
 from collections.abc import Mapping
 
 from msgspec import Struct
@@ -61,7 +60,4 @@ class Rollout:
         """Return an application feature that another member has but this member lacks, or ''."""
         own = self._applications[url]
         newer = (each for each in self._applications.values() if each != self.active)
-        missing = next(filter(None, (find_missing(own, each) for each in newer)), '')
-        # `find_missing` words its result as if its second argument were the older version. Here
-        # that argument is the newer one.
-        return re.sub('^the earlier ', 'the new ', missing)
+        return next(filter(None, (find_missing(own, each, 'new') for each in newer)), '')

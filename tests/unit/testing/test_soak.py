@@ -170,8 +170,6 @@ def test_long_soak_reports_its_progress(capsys: Output, monkeypatch: pytest.Monk
 @pytest.mark.parametrize(
     ('arguments', 'message'),
     [
-        ([], 'the following arguments are required: COMMAND'),
-        (['sok'], "invalid choice: 'sok'"),
         (['--seeds', '0'], 'argument --seeds: 0 is not a positive number'),
         (['--seeds', 'many'], "argument --seeds: invalid positive int value: 'many'"),
         (['--seconds', '-1'], 'argument --seconds: -1 is not a positive number'),

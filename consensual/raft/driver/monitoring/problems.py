@@ -215,7 +215,10 @@ def _why_unavailable(status: NodeStatus, state: State | None) -> Problem | None:
         advice = f'Start it, or wait until it has started. {_UNLESS_REPLACED}'
         return Problem('detached', f'{name} is not running.', advice)
     if status.role == 'detached':
-        advice = 'If it was removed, stop it. To add it, see "Add, remove and replace nodes".'
+        advice = (
+            'If it was removed, stop it. To add it, run `consensual attach URL --node MEMBER`, or '
+            'call operations.attach_nodes() on a member.'
+        )
         if status.cluster_id is not None:
             advice += (
                 ' If its file comes from "storage readdress", do not erase anything: see "Start '

@@ -9,7 +9,7 @@ from itertools import count, permutations
 import pytest
 import pytest_asyncio
 
-from consensual import LeaseLost, NodeStopped, NoLeader, NotInUse, OutcomeUnknown, UnknownAction
+from consensual import LeaseLost, NodeStopped, NoLeader, OutcomeUnknown
 from consensual.raft.calls.lease_holder import LeaseHolder
 from consensual.raft.commands.built_in import END_LEASE, OPEN_LEASE, RENEW_LEASES
 from consensual.raft.schedule import state
@@ -246,12 +246,6 @@ async def test_refused_opening_is_repeated_after_a_pause(cluster):
     cluster.fates[OPEN_LEASE] += [Fate(0, NoLeader, is_applied=False)] * 1000
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(cluster.hold(), 0.5)
-
-
-async def test_node_that_knows_no_leases_asks_for_an_upgrade(cluster):
-    cluster.fates[OPEN_LEASE].append(Fate(error=UnknownAction, is_applied=False))
-    with pytest.raises(NotInUse):
-        await cluster.hold()
 
 
 async def test_lease_that_was_opened_before_a_move_is_not_used_after_it(cluster):

@@ -10,7 +10,7 @@ from consensual.raft.core.bootstrap import find_obstacles
 from consensual.raft.core.effects import HardState, Stored
 from consensual.raft.core.events import DeadlineReached, RequestFailed
 from consensual.raft.core.joint import FAILURE_LIMIT
-from consensual.raft.core.learners import FAILED_JOIN, FAILED_JOIN_LIFETIME
+from consensual.raft.core.learners import FAILED_JOIN_LIFETIME
 from consensual.raft.core.messages import (
     Accepted,
     AppendEntries,
@@ -109,7 +109,7 @@ def test_old_error_is_not_reported():
 
 def is_called_unreachable(core: Core, id_: str) -> bool:
     """Let a member without data ask twice; return whether the leader reports a failure."""
-    return any(is_told(ask_to_join(core, id_, round_), FAILED_JOIN) for round_ in (1, 2))
+    return any(is_told(ask_to_join(core, id_, round_), 'last attempt') for round_ in (1, 2))
 
 
 def test_member_that_lost_its_data_is_told_once_its_address_has_been_silent_for_a_while():
@@ -154,7 +154,7 @@ def test_member_is_not_called_unreachable_while_its_replacement_is_a_new_learner
 
 # What the node shows.
 
-FAILURE = Refused('NotInUse', FAILED_JOIN + 'no route')
+FAILURE = Refused('NotInUse', 'no route', failed_join='NodeUnreachable')
 
 
 def stuck_node(*, is_replica: bool = False) -> Core:
