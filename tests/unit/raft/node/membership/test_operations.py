@@ -70,7 +70,9 @@ async def test_member_refuses_a_reset_without_a_wait(name: str) -> None:
     async with NodeCluster(election_timeout=ELECTION_TIMEOUT) as cluster:
         await cluster[name].execute('add', 1)
         async with asyncio.timeout(HEARTBEAT / 2):
-            with pytest.raises(errors.AlreadyMember, match=r'detach it first$'):
+            with pytest.raises(
+                errors.AlreadyMember, match=r'detach it first, [^.]*operations\.leave\(\)$'
+            ):
                 await cluster[name].operations.reset()
         assert cluster.ledgers[name].entries == [1]
 
