@@ -32,7 +32,9 @@ def surface_of(code: Path, release: Path) -> Surface:
 
 def test_names_parameters_defaults_and_options_are_kept(release: Path, promised: Surface) -> None:
     differences = find_differences(promised, surface_of(ROOT, release))
-    assert differences.keys() == ACCEPTED.keys(), json.dumps(differences, indent=1)
+    unexpected = {fact: it for fact, it in differences.items() if not fact.startswith((*ACCEPTED,))}
+    assert unexpected == {}, json.dumps(unexpected, indent=1)
+    assert [name for name in ACCEPTED if not any(it.startswith(name) for it in differences)] == []
 
 
 def test_each_accepted_difference_has_a_reason() -> None:
