@@ -81,7 +81,7 @@ async def test_difference_is_logged_and_reported(caplog: pytest.LogCaptureFixtur
         # The latest result counts, so an older one of another member is forgotten.
         cluster.ledgers['b'].entries.pop()
         await cluster['b'].verify()
-        await cluster.until(lambda: not cluster['a'].problems())
+        await cluster.until(lambda: cluster['a'].operations.latest_verification is None)
         report = (await cluster['b'].operations.report_members())[cluster['a'].url]
         assert report.verification is None
 
