@@ -61,11 +61,13 @@ def test_job_at_the_back_stays_ahead_of_later_jobs_and_of_lower_priorities():
 
 
 @pytest.mark.parametrize(
-    ('cancelled', 'rest'), [([1], 'bcde'), ([2, 3], 'dea'), ([2, 3, 4, 5], 'a'), ([1, 5, 4], 'bc')]
+    ('cancelled', 'rest'),
+    [([1], 'bcdef'), ([7], 'bcdea'), ([7, 5, 4, 3], 'ba'), ([1, 5, 4, 3], 'bf')],
 )
 def test_job_at_the_back_is_cancelled_only_by_its_own_id(cancelled, rest):
     replica = replica_with_jobs('abcde')
     bring_back_next_job(replica, times=5)
+    assert replica.apply('letters.put', {'item': 'f'}) == 7
     assert replica.apply('letters.cancel', {'id': 6}) is False  # the number of its place
     for number in cancelled:
         assert replica.apply('letters.cancel', {'id': number})
