@@ -1,0 +1,35 @@
+"""What a member tells the others about the source of its commands; see `driver.edits`."""
+
+from enum import StrEnum
+
+from msgspec import Struct
+
+
+class Stage(StrEnum):
+    """How far a member has got with confirming its replay."""
+
+    CONFIRMED = 'confirmed'  # nothing needs a digest, so it can be a witness
+    NEW = 'new'  # it has no record of an earlier source, and is asking the voters for theirs
+    REPLAYING = 'replaying'  # it does not know yet whether it reaches the state of its clean stop
+    WAITING = 'waiting'  # it needs a witness
+    DOUBTED = 'doubted'  # another check has found that its state may be wrong
+    REFUSED = 'refused'  # it is about to stop
+
+
+class SourceStatus(Struct, frozen=True):
+    """A member's source. The defaults describe a member that does not check for edits.
+
+    hash: see `Fingerprints.source`.
+    start_index: the last entry that its log had when it started.
+    stop_index: up to which entry its own clean stop confirms its replay; 0 if it has no such stop.
+    """
+
+    hash: str = ''
+    stage: Stage = Stage.CONFIRMED
+    start_index: int = 0
+    stop_index: int = 0
+
+    @property
+    def may_be_refused(self) -> bool:
+        """Whether the member has a changed source, and no digest has confirmed its replay."""
+        return self.stage in (Stage.REPLAYING, Stage.WAITING, Stage.REFUSED)
