@@ -1,14 +1,16 @@
 """The copies of an object are compared while the cluster runs; see `divergence`."""
 
 import asyncio
+import logging
 from dataclasses import dataclass, field
+from math import inf
 from random import random
 from unittest.mock import AsyncMock
 
 import pytest
 
-from consensual import command
-from consensual.raft.errors import NoLeader
+from consensual import command, query
+from consensual.raft.errors import InvariantViolated, NoLeader
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import three_nodes
 
@@ -36,12 +38,35 @@ class Tickets:
         self.names.add(name)
         return self.names
 
+    @query
+    def count(self) -> int:
+        return len(self.names)
+
+    def forget(self) -> None:  # `@command` is missing
+        self.names.clear()
+
 
 async def test_verify_finds_copies_that_differ() -> None:
     async with three_nodes(Tickets) as (a, b, _):
         assert len((await a.verify()).agreeing) == 3
         await a.state.sell()
         assert len((await b.verify()).differing) == 3
+
+
+@pytest.mark.parametrize('finder', ['verify', 'agreed snapshot'])
+@pytest.mark.parametrize('position', range(3))
+async def test_copy_that_differs_from_the_majority_stops(finder: str, position: int) -> None:
+    """No command has returned another result on it."""
+    async with three_nodes(Tickets, verify_every=inf) as nodes:
+        wrong = nodes.pop(position)
+        await wrong.state.register('ann')
+        wrong.state.forget()
+        if finder == 'verify':
+            await nodes[0].verify()
+        await asyncio.sleep(1.0 if finder == 'verify' else 15.0)
+        with pytest.raises(InvariantViolated, match='differs from that of a majority'):
+            await wrong.state.count()
+        assert [await node.state.count() for node in nodes] == [1, 1]
 
 
 @pytest.mark.parametrize('action', ['sell_and_tell', 'sell'])
@@ -70,23 +95,23 @@ async def test_equal_copies_raise_no_alarm(caplog: pytest.LogCaptureFixture) -> 
 
 
 async def test_states_are_compared_regularly(caplog: pytest.LogCaptureFixture) -> None:
-    async with three_nodes(Tickets, verify_every=20.0) as (a, _, __):
-        await a.state.sell()
+    caplog.set_level(logging.INFO)
+    async with three_nodes(Tickets, verify_every=20.0):
         await asyncio.sleep(15.0)
-        assert 'no state has a majority' not in caplog.text
+        assert 'is the same on' not in caplog.text
         await asyncio.sleep(10.0)
-        assert 'no state has a majority' in caplog.text
+        assert 'is the same on' in caplog.text
 
 
 async def test_regular_comparisons_continue_after_one_has_failed(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    caplog.set_level(logging.INFO)
     async with three_nodes(Tickets, verify_every=20.0) as (a, _, __):
-        await a.state.sell()
         with monkeypatch.context() as patch:
             patch.setattr(type(a.node.operations), 'verify', AsyncMock(side_effect=NoLeader('cut')))
             await asyncio.sleep(25.0)
         assert 'the states of the members were not compared: cut' in caplog.messages
-        assert 'no state has a majority' not in caplog.text
+        assert 'is the same on' not in caplog.text
         await asyncio.sleep(20.0)
-        assert 'no state has a majority' in caplog.text
+        assert 'is the same on' in caplog.text

@@ -91,6 +91,7 @@ def run_with_faults(
         simulation.run(SECONDS)
         clients.stop()
         check_recovery(simulation)
+        simulation.run(3.0)  # time to compare what the faults have left on all members
 
 
 @pytest.mark.parametrize('seed', seeds(quick=1, more=8, total=60))
@@ -99,7 +100,10 @@ def test_there_is_no_false_alarm_under_faults(seed: int) -> None:
     """Snapshots, restarts, re-admissions and changes of the membership make no copy differ."""
     auditor = Auditor()
     run_with_faults(seed, auditor)
-    assert auditor.results or auditor.errors
+    # A verification that fails, or that gets only one digest, cannot raise an alarm.
+    compared = [result for result in auditor.results if len(result.agreeing) > 1]
+    assert len(compared) >= 3, auditor.errors
+    assert not compared[-1].unverified
     assert auditor.alarms == []
 
 

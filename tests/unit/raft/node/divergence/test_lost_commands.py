@@ -63,8 +63,10 @@ async def test_three_nodes_keep_their_logs_and_stop_no_right_one(bad):
         await asyncio.sleep(NOTICED)
         assert cluster['c'].status.failure is None
         await restart(cluster, {name: Guests() for name in 'abc'})
+        # If no majority shares its failure, `a` is in doubt, and has refused the last commands.
+        expected = [*'xyz'] if bad == 'xyz' else [*'xyzxx']
         for name in 'abc':
-            assert await cluster[name].query('names') == [*'xyzxx']
+            assert await cluster[name].query('names') == expected
 
 
 async def test_commands_right_after_a_snapshot_have_a_record():

@@ -46,6 +46,13 @@ async def test_equal_copies_agree() -> None:
             assert result.index <= node.status.applied_index
 
 
+async def test_index_counts_each_command_of_a_batch_as_the_status_does() -> None:
+    async with NodeCluster('a') as cluster:
+        await asyncio.gather(*(cluster['a'].execute('add', number) for number in range(50)))
+        index = cluster['a'].status.applied_index
+        assert (await cluster['a'].verify()).index == index
+
+
 @pytest.mark.parametrize(
     ('seeds', 'expected', 'text'),
     [
@@ -72,13 +79,14 @@ async def test_only_the_state_of_a_majority_is_called_right(
 async def test_difference_is_logged_and_reported(caplog: pytest.LogCaptureFixture) -> None:
     async with NodeCluster('ab') as cluster:
         await cluster['a'].execute('add', 1)
+        await cluster['b'].ensure_linearizable()
         cluster.ledgers['b'].entries.append('wrong')
         await cluster['a'].verify()
         assert '"Members with different states" in the manual' in caplog.text
         report = (await cluster['b'].operations.report_members())[cluster['a'].url]
         assert report.verification is not None
         assert len(report.verification['differing']) == 2
-        # The latest result counts, so an older one of another member is forgotten.
+        # Equal states end the alarm, even if another member has compared them.
         cluster.ledgers['b'].entries.pop()
         await cluster['b'].verify()
         await cluster.until(lambda: cluster['a'].operations.latest_verification is None)
