@@ -221,5 +221,5 @@ async def _clear_and_reset(node: Node, processors: Processors) -> None:
     """Reset a node that has left, as the manual says: together with the application's state."""
     status = node.status
     if status.role == 'detached' and not status.awaits_readmission:
-        await node.operations.reset()
+        await node.operations.reset(cleared=True)
         processors.store.reset()

@@ -10,7 +10,7 @@ class Ledger:
 
     entries: the parameters, in the order in which they were applied.
     resets: how often `reset()` was called.
-    snapshots: how often `snapshot()` was called.
+    snapshots: how often `snapshot()` was called after the check at a node's first start.
     restored: the values that `restore()` was given.
     gate: the command 'add when open' waits until this is set. It is set at first.
     on_snapshot, on_restore: called first by `snapshot()` and `restore()`. A test can replace them,
@@ -20,7 +20,7 @@ class Ledger:
     def __init__(self) -> None:
         self.entries: list[Any] = []
         self.resets = 0
-        self.snapshots = 0
+        self.snapshots = -1
         self.restored: list[Any] = []
         self.gate = asyncio.Event()
         self.gate.set()

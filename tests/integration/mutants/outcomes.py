@@ -116,7 +116,7 @@ OUTCOMES = (
         0,
         killed_by=(
             'tests/unit/raft/node/membership/test_removal.py',
-            'test_detach_of_a_detached_node_resets_it',
+            'test_reset_erases_a_detached_node',
         ),
     ),
 )

@@ -316,11 +316,11 @@ def test_class_instead_of_an_object_is_refused_with_the_reason() -> None:
 
 
 @pytest.mark.parametrize('name', ['__setitem__', '__delitem__', '__len__', '__contains__'])
-def test_method_that_python_calls_without_await_gets_a_warning(name: str) -> None:
+def test_method_that_python_calls_without_await_is_refused(name: str) -> None:
     def method(self, key: str) -> None: ...
 
     method.__name__ = name
-    with pytest.warns(RuntimeWarning, match='Python calls it without `await`'):
+    with pytest.raises(TypeError, match='Python calls it without `await`'):
         command(method)
 
 

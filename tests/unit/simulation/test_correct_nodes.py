@@ -34,11 +34,26 @@ def test_solo_while_a_reply_is_on_its_way_breaks_no_invariant(simulation: Ledger
     assert leader is not None
     node = next(node for node in simulation if node is not leader)
     assert node.detach().result() is None
-    assert node.detach().result() is None  # erases its data
+    node.reset().result()
     leader.attach_nodes(node.name)
     simulation.run(0.004)  # the node has replied, and the leader has not received the reply yet
     node.solo()
     node.detach()
     simulation.run(1.0)
     assert [member.host for member in leader.status.learners] == [node.name]
+    simulation.check()
+
+
+def test_start_after_a_failed_write_breaks_no_invariant(simulation: Ledgers) -> None:
+    """The node has applied a command that its disk lacks, so it applies all commands again."""
+    node = simulation.leader
+    assert node is not None
+    simulation.submit(node.name, 'put').result()
+    node.disk.write_time = 0.2
+    node.disk.fail_next_write(is_written=False)
+    simulation.submit(node.name, 'put').result()
+    simulation.run_until(lambda: node.status.failure is not None)
+    node.start().result()
+    simulation.submit(node.name, 'put').result()
+    assert node.machine.entries == [1, 2, 3]
     simulation.check()

@@ -108,13 +108,14 @@ async def test_largest_message_is_accepted() -> None:
 
 async def test_error_for_a_result_that_is_not_json_says_that_the_call_succeeded() -> None:
     """The command was applied, so the caller must not repeat it."""
-    processors = {'odd': lambda _: {1, object()}}
+    processors = {'odd': lambda _: {1, object()}, 'keys': lambda _: {7: 3}}
     async with (
         ServedCluster(1, processors=processors, state_machine=None) as cluster,
         Client(cluster.seeds) as client,
     ):
-        with pytest.raises(ConsensualError, match='the call succeeded, but its result'):
-            await client.execute('odd')
+        for name in processors:
+            with pytest.raises(ConsensualError, match='the call succeeded, but its result'):
+                await client.execute(name)
 
 
 async def test_seeds_must_be_a_list_of_http_urls_that_is_not_empty() -> None:

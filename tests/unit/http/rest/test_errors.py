@@ -18,6 +18,7 @@ from consensual._net.messages import json_errors
 from consensual.machines import KeyValueStore
 from tests.support.cluster import NodeCluster, hang, swallow_reply
 from tests.support.http.serving import ask, served
+from tests.support.ledger import Ledger
 from tests.unit.http.fuzz import raft_state_of
 
 pytestmark = pytest.mark.asyncio
@@ -147,12 +148,14 @@ async def test_command_with_a_lease_that_has_ended_is_410() -> None:
 
 async def test_result_that_is_not_json_is_500() -> None:
     """The error says that the call succeeded, so that the client does not repeat it."""
-    processors = {'odd': lambda _: object(), 'complex': lambda _: 1j}
+    processors = {'odd': lambda _: object(), 'complex': lambda _: 1j, 'keys': lambda _: {7: 3}}
+    ledger = Ledger()
+    ledger.queries['price'] = lambda _: float('inf')
     async with (
-        NodeCluster('a', state_machine=None, processors=processors) as cluster,
+        NodeCluster('a', state_machine=ledger, processors=processors) as cluster,
         served(cluster['a']) as client,
     ):
-        for name in processors:
+        for name in *processors, 'price':
             answer = await ask(client, 'POST', f'/{name}')
             assert answer.status == 500
             assert 'the call succeeded, but its result cannot be sent as JSON' in str(answer.error)

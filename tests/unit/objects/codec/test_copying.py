@@ -2,6 +2,7 @@
 
 import math
 from collections import defaultdict, deque
+from contextlib import nullcontext
 from copy import deepcopy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -230,15 +231,41 @@ class Museum(Visitor):
 
 
 @pytest.mark.parametrize('count', [1, 300])
-def test_first_capture_that_leaves_out_a_cached_container_names_it(
-    count: int, caplog: pytest.LogCaptureFixture
-) -> None:
+@pytest.mark.parametrize('name', ['Museum', 'Visitor'])
+def test_snapshot_fails_while_a_cached_container_has_data_that_a_copy_lacks(count, name) -> None:
     machine = ObjectMachine(museum := Museum([], [Visitor([]) for _ in range(count)]))
     before = machine.snapshot()
-    for each in museum, museum.visitors[-1]:
-        each.seen.add(each.total)
-    assert machine.snapshot() == machine.snapshot() == before
-    assert [each.args for each in caplog.records] == [('Museum.seen',), ('Visitor.seen',)]
+    owner = museum if name == 'Museum' else museum.visitors[-1]
+    owner.seen.add(owner.total)
+    with pytest.raises(ValueError, match=f'{name}.seen holds data that a copy would lack'):
+        machine.snapshot()
+    owner.seen.clear()
+    assert machine.snapshot() == before
+
+
+class Memo(dict):
+    """A subclass says that its items need not be stored."""
+
+
+@pytest.mark.parametrize(
+    ('compute', 'change', 'is_refused'),
+    [
+        (lambda: {'a': 1}, lambda _: None, False),
+        (lambda: {'a': 1}, lambda cache: cache.update(a=2), True),
+        (lambda: [object()], lambda _: None, False),  # its items never equal fresh ones
+        (lambda: [object()], list.clear, True),
+        (Memo, lambda cache: cache.update(a=2), False),
+    ],
+)
+def test_cache_is_compared_with_a_fresh_result(compute, change, is_refused) -> None:
+    @dataclass
+    class Cached(Museum):
+        cache = cached_property(lambda _: compute())
+
+    machine = ObjectMachine(state := Cached([], []))
+    change(state.cache)
+    with pytest.raises(ValueError, match='holds data') if is_refused else nullcontext():
+        machine.snapshot()
 
 
 def compare(**values: Any) -> None:

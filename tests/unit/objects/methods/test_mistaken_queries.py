@@ -14,15 +14,17 @@ pytestmark = in_virtual_time
 
 @dataclass
 class Game:
-    scores: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
+    scores: dict[str, defaultdict[str, int]] = field(
+        default_factory=lambda: {'red': defaultdict(int)}
+    )
 
     @query
     def score_by_key(self, player: str) -> int:
-        return self.scores[player]
+        return self.scores['red'][player]
 
     @query
     def score_by_get(self, player: str) -> int | None:
-        return self.scores.get(player)
+        return self.scores['red'].get(player)
 
     @query
     def is_over_by_context(self) -> bool:
@@ -37,7 +39,7 @@ class Game:
         return context().time > 60
 
 
-async def test_divergence_names_the_defaultdict_and_get_avoids_it():
+async def test_divergence_names_a_nested_defaultdict_and_get_avoids_it():
     async with three_nodes(Game) as (cluster, *_):
         await cluster.state.score_by_get('ann')
         assert not (await cluster.verify()).differing

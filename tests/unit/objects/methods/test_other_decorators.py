@@ -1,4 +1,4 @@
-"""A caller warns once if it skips a decorator that stands above `@command` or `@query`."""
+"""A decorator above `@command` or `@query` is refused, because most calls would skip it."""
 
 from dataclasses import dataclass
 from functools import wraps
@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from consensual import at_caller, command, prepare, query, with_timeout
+from consensual import at_caller, command, query, with_timeout
 from tests.support.marks import in_virtual_time
 from tests.support.objects.workers import one_node
 
@@ -27,67 +27,53 @@ def proxy_of(cluster):
     return cluster.object(type(cluster.state))
 
 
+@dataclass
+class Account:
+    balance: int = 10
+
+    @command(raises=ValueError)
+    @positive
+    def deposit(self, amount: int) -> None:
+        self.balance += amount
+
+    @at_caller
+    @positive
+    async def donate(self, amount: int) -> None:
+        await self.deposit(abs(amount))
+
+
 @pytest.fixture
 def account():
-    """Return an object of a new class, because each method warns only once."""
-
-    @dataclass
-    class Account:
-        balance: int = 10
-
-        @positive
-        @command
-        def withdraw(self, amount: int) -> None:
-            self.balance -= amount
-
-        @positive
-        @query
-        def covers(self, amount: int) -> bool:
-            return amount <= self.balance
-
-        @command(raises=ValueError)
-        @positive
-        def deposit(self, amount: int) -> None:
-            self.balance += amount
-
-        @at_caller
-        @positive
-        async def donate(self, amount: int) -> None:
-            await self.deposit(abs(amount))
-
     return Account()
 
 
-@pytest.mark.parametrize(
-    ('name', 'skip'),
-    [
-        ('withdraw', lambda cluster: proxy_of(cluster).withdraw),
-        ('withdraw', lambda cluster: with_timeout(cluster.state.withdraw, 5)),
-        ('withdraw', lambda cluster: prepare(cluster.state.withdraw)),
-        ('covers', lambda cluster: proxy_of(cluster).covers),
-        ('covers', lambda cluster: cluster.watch(cluster.state.covers, 1)),
-    ],
-)
-async def test_skipped_decorator_is_logged_once_with_both_right_places(account, name, skip, caplog):
-    for _ in range(2):
-        async with one_node(type(account)()) as cluster:
-            skip(cluster)
-    [warning] = caplog.messages
-    assert warning.startswith(f'Account.{name} has a decorator above')
-    assert 'below' in warning
-    assert '@at_caller' in warning
+@pytest.mark.parametrize('decorator', [command, query])
+async def test_node_and_proxy_refuse_a_decorator_above(decorator):
+    class Checked(Account):
+        @positive
+        @decorator
+        def covers(self, amount: int) -> bool:
+            return amount <= self.balance
+
+    refusal = r'Checked\.covers has a decorator above.*below.*@at_caller'
+    with pytest.raises(TypeError, match=refusal):
+        async with one_node(Checked()):
+            pass
+    async with one_node(Account()) as cluster:
+        with pytest.raises(TypeError, match=refusal):
+            await cluster.object(Checked).covers(1)
 
 
-async def test_decorator_that_runs_is_not_logged(account, caplog):
+async def test_decorator_runs_in_both_advised_places(account):
     async with one_node(account) as cluster:
         proxy = proxy_of(cluster)
-        for method in account.withdraw, proxy.deposit, proxy.donate:
+        for method in account.deposit, proxy.deposit, proxy.donate:
             with pytest.raises(ValueError, match='must be positive'):
                 await method(-1)
-    assert (account.balance, caplog.messages) == (10, [])
+    assert account.balance == 10
 
 
-async def test_override_that_copies_a_docstring_with_wraps_is_not_logged(account, caplog):
+async def test_override_that_copies_a_docstring_with_wraps_is_accepted(account):
     class Generous(type(account)):
         @command
         @wraps(type(account).deposit)
@@ -96,7 +82,7 @@ async def test_override_that_copies_a_docstring_with_wraps_is_not_logged(account
 
     async with one_node(Generous()) as cluster:
         await proxy_of(cluster).deposit(1)
-    assert (cluster.state.balance, caplog.messages) == (12, [])
+    assert cluster.state.balance == 12
 
 
 async def test_mock_of_a_command_is_accepted_and_not_logged(account, caplog):

@@ -92,9 +92,9 @@ async def test_override_with_the_attributes_of_its_base_does_not_run_the_base():
         def move(self, source: str, target: str) -> str:
             raise ValueError(source, target)
 
-    async with one_node(account := Checked()):
-        with pytest.raises(RuntimeError, match='is overridden'):
-            await account.move('a', 'b')
+    with pytest.raises(TypeError, match='move has a decorator above'):
+        async with one_node(Checked()):
+            pass
 
 
 def define_mail():

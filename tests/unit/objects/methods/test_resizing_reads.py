@@ -1,4 +1,4 @@
-"""A query or condition that changes the length of a stored container gets one warning."""
+"""A read leaves no new key in a `defaultdict`, and fails if it resizes a container otherwise."""
 
 from collections import defaultdict
 from contextlib import suppress
@@ -16,8 +16,6 @@ from tests.support.objects.machines import started
 from tests.support.work import count_calls
 
 pytestmark = in_virtual_time
-
-Log = pytest.LogCaptureFixture
 
 
 @dataclass
@@ -49,6 +47,10 @@ class Game:
     def admit(self, player: str) -> None:
         pass
 
+    @command(when=lambda self, player: self.scores.pop(player))
+    def expel(self, player: str) -> None:
+        pass
+
     @query
     def score(self, player: str) -> int:
         return self.scores[player]
@@ -76,57 +78,72 @@ class Club:
         return direct(self.game.score)(player)
 
     @query
+    def pop_score(self, player: str) -> int:
+        return direct(self.game.pop_score)(player)
+
+    @query
     def is_sent(self, job: int) -> bool:
         return direct(self.mails.status)(job).state == 'gone'
 
 
-def findings_in(caplog: Log) -> list[str]:
-    return [message.partition(' on this node only')[0] for message in caplog.messages]
-
-
-async def test_lookup_is_named_once_and_its_keys_stay(caplog: Log) -> None:
+async def test_lookup_leaves_no_key() -> None:
     async with one_node(Game()) as cluster:
-        for player in 'ann', 'bob':
-            assert await cluster.state.score(player) == 0
         await cluster.state.add('cid')
-        assert cluster.state.scores == {'ann': 0, 'bob': 0, 'cid': 1}
-    assert findings_in(caplog) == ["the query Game.score has changed the length of 'scores'"]
-    assert 'd.get(key)' in caplog.text
-
-
-async def test_query_that_removes_an_item_or_raises_is_named(caplog: Log) -> None:
-    async with one_node(Game()) as cluster:
         await cluster.state.end()  # None is in place of a container
+        assert await cluster.state.score('ann') == 0
         with pytest.raises(ZeroDivisionError):
-            await cluster.state.share('ann')
-        await cluster.state.pop_score('ann')
-    assert findings_in(caplog) == [
-        f"the query Game.{name} has changed the length of 'scores'"
-        for name in ('share', 'pop_score')
-    ]
+            await cluster.state.share('bob')
+        assert cluster.state.scores == {'cid': 1}
 
 
 @pytest.mark.parametrize('name', ['reward', 'admit'])
-async def test_condition_of_a_waiting_command_is_named(name: str, caplog: Log) -> None:
+async def test_condition_of_a_waiting_command_leaves_no_key(name: str) -> None:
     async with one_node(Game()) as cluster:
-        for player in 'ann', 'bob':
-            with pytest.raises(TimeoutError):
-                await with_timeout(getattr(cluster.state, name), 1)(player)
-    expected = f"the condition of Game.{name} has changed the length of 'scores'"
-    assert findings_in(caplog) == [expected]
+        with pytest.raises(TimeoutError):
+            await with_timeout(getattr(cluster.state, name), 1)('ann')
+        assert cluster.state.scores == {}
 
 
-async def test_container_of_a_part_is_named_by_its_path(caplog: Log) -> None:
+async def test_lookup_in_a_part_leaves_no_key() -> None:
     async with one_node(Club()) as cluster:
         await cluster.state.score('ann')
         await cluster.state.game.score('bob')
-    assert findings_in(caplog) == [
-        f"the query {name}.score has changed the length of 'game.scores'"
-        for name in ('Club', 'Game')
-    ]
+        assert cluster.state.game.scores == {}
 
 
-async def test_correct_reads_get_no_warning(caplog: Log) -> None:
+async def test_query_that_removes_an_item_fails() -> None:
+    async with one_node(Club()) as cluster:
+        await cluster.state.game.add('ann')
+        with pytest.raises(RuntimeError, match=r"query Club.pop_score .* of 'game.scores'"):
+            await cluster.state.pop_score('ann')
+
+
+async def test_condition_that_removes_an_item_fails() -> None:
+    machine = started(game := Game())
+    game.scores['ann'] = 1
+    handler = machine.processors['expel']
+    with pytest.raises(RuntimeError, match=r"condition of Game.expel .* of 'scores'"):
+        handler.when(handler.decode('{"player": "ann"}'))
+
+
+async def test_keys_stay_that_a_command_adds_during_a_query() -> None:
+    """A query that runs a nested event loop lets the node apply commands meanwhile."""
+
+    class Nesting(Game):
+        @query
+        def nest(self) -> None:
+            add_ann()
+
+    def add_ann() -> None:
+        handler = machine.processors['add']
+        handler(handler.decode('{"player": "ann"}'))
+
+    machine = started(game := Nesting())
+    machine.queries['nest']({})
+    assert game.scores == {'ann': 1}
+
+
+async def test_correct_reads_work() -> None:
     async with one_node(Club()) as cluster:
         game: Any = cluster.state.game
         await game.add('ann')
@@ -136,14 +153,13 @@ async def test_correct_reads_get_no_warning(caplog: Log) -> None:
         # With a timeout of 0, only the log checks the condition, so all nodes insert the key.
         with suppress(TimeoutError):
             await with_timeout(game.reward, 0)('cid')
-    assert [message for message in caplog.messages if 'length' in message] == []
+        assert game.scores == {'ann': 1, 'cid': 0}
 
 
-async def test_query_works_after_a_command_has_deleted_a_container(caplog: Log) -> None:
+async def test_query_works_after_a_command_has_deleted_a_container() -> None:
     async with one_node(Game()) as cluster:
         await cluster.state.forget_turns()
         assert await cluster.state.describe('ann') == 'Ann: 0'
-    assert 'length' not in caplog.text
 
 
 @dataclass(slots=True)
@@ -155,10 +171,10 @@ class Scores:
         return self.scores['ann']
 
 
-async def test_container_in_a_slot_is_measured(caplog: Log) -> None:
+async def test_container_in_a_slot_is_measured() -> None:
     async with one_node(Scores()) as cluster:
         await cluster.state.score()
-    assert findings_in(caplog) == ["the query Scores.score has changed the length of 'scores'"]
+        assert cluster.state.scores == {}
 
 
 async def test_query_does_not_ask_a_users_object_for_its_length() -> None:
@@ -209,15 +225,16 @@ class Shop:
         return self.stock.data.setdefault(item, 0)
 
 
-async def test_items_of_a_built_in_container_are_measured(caplog: Log) -> None:
+async def test_items_of_a_built_in_container_are_measured() -> None:
     async with one_node(Shop()) as cluster:
-        await cluster.state.reserve('tea')
-    assert findings_in(caplog) == ["the query Shop.reserve has changed the length of 'stock.data'"]
+        with pytest.raises(RuntimeError, match=r"Shop.reserve .* of 'stock.data'"):
+            await cluster.state.reserve('tea')
 
 
 async def test_cost_of_a_query_does_not_grow_with_the_number_of_queues() -> None:
     def count(workshops: int) -> int:
-        reserve = started(Shop(workshops)).queries['reserve']
+        reserve = started(shop := Shop(workshops)).queries['reserve']
+        shop.stock.data['tea'] = 0
         reserve({'item': 'tea'})
         with count_calls() as calls:
             reserve({'item': 'tea'})

@@ -199,38 +199,92 @@ def test_simulation_does_not_take_a_coroutine_for_a_met_condition() -> None:
         simulation.run_until(refuse)
 
 
-@pytest.mark.asyncio
-@pytest.mark.parametrize('name', ['check', 'validate', 'when', 'unless'])
-async def test_async_option_of_a_handler_gets_a_warning(name: str, caplog: Any) -> None:
-    (node,) = make_nodes(urls_of('a'), processors={'add': CommandHandler(refuse, **{name: refuse})})
-    await node.stop()
-    assert f"`{name}` of the handler for 'add' never runs" in caplog.text
+def generate(*_: object) -> Any:
+    yield
 
 
-@pytest.mark.asyncio
-async def test_async_method_of_a_machine_or_observer_gets_a_warning(caplog: Any) -> None:
-    both = SimpleNamespace(processors={}, reset=refuse, written=refuse, flush=refuse)
-    (node,) = make_nodes(urls_of('a'), state_machine=both)
-    node.observe(both)
-    await node.stop()
-    assert [text.partition(' never runs')[0] for text in caplog.messages] == [
-        '`reset` of the state machine',
-        '`written` of an observer',
-    ]
+async def generate_slowly(*_: object) -> Any:
+    yield
+
+
+class Generating:
+    __call__ = generate
+
+
+def pass_as(place: str, function: Any) -> None:
+    """Give a node that function, in one of the places where it needs an ordinary one."""
+    machine = SimpleNamespace(processors={}, reset=list, snapshot=list, restore=list)
+    if place in ('reset', 'restore'):
+        setattr(machine, place, function)
+    elif place == 'processor':
+        machine.processors['add'] = function
+    elif place != 'written':
+        machine.processors['add'] = CommandHandler(repr, **{place: function})
+    (node,) = make_nodes(urls_of('a'), state_machine=machine)
+    node.observe(SimpleNamespace(**{place: function}))
+
+
+@pytest.mark.parametrize('function', [refuse, generate, generate_slowly, Generating()])
+@pytest.mark.parametrize(
+    'place', ['processor', 'check', 'validate', 'when', 'unless', 'reset', 'restore', 'written']
+)
+def test_function_that_would_never_run_is_refused_at_once(place: str, function: Any) -> None:
+    if (place, function) == ('processor', refuse):
+        pass_as(place, function)  # a processor may be async
+        return
+    with pytest.raises(InvalidParameters, match=f'{place}.* would never run'):
+        pass_as(place, function)
 
 
 @pytest.mark.asyncio
 @pytest.mark.looptime
-async def test_node_does_not_go_on_after_an_async_restore() -> None:
-    machine = SimpleNamespace(processors={}, reset=list, snapshot=list, restore=refuse)
-    (old,) = make_nodes(urls_of('a'), state_machine=machine)
-    await old.solo()
-    backup = await old.operations.back_up()
-    await old.stop()
-    (new,) = make_nodes(urls_of('b'), state_machine=machine)
-    with pytest.raises(ConsensualError, match='has returned a coroutine'):
-        await new.operations.restore(backup)
-    await new.stop()
+@pytest.mark.parametrize('function', [refuse, generate])
+@pytest.mark.parametrize('name', ['check', 'validate'])
+async def test_command_is_refused_if_its_check_has_not_run(name: str, function: Any) -> None:
+    added: list[int] = []
+    handler = CommandHandler(added.append, **{name: lambda *_: function()})
+    (node,) = make_nodes(urls_of('a'), processors={'add': handler})
+    async with node:
+        await node.solo()
+        with pytest.raises(InvalidParameters, match=f"`{name}` of 'add' has returned a"):
+            await node.execute('add', 1)
+    assert added == []
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_timer_whose_validation_has_not_run_is_set_as_by_earlier_releases() -> None:
+    processors = {
+        'add': CommandHandler(repr, validate=lambda _: generate()),
+        'later': lambda _, *, context: context.call_later(60, 'add', 1),
+    }
+    (node,) = make_nodes(urls_of('a'), processors=processors)
+    async with node:
+        await node.solo()
+        await node.execute('later')
+        assert node.overview().timers == 1
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize('function', [refuse, generate])
+@pytest.mark.parametrize('name', ['reset', 'restore'])
+async def test_node_stops_if_a_method_of_its_machine_has_not_run(name: str, function: Any) -> None:
+    machine = SimpleNamespace(processors={}, reset=list, snapshot=list, restore=list)
+    setattr(machine, name, lambda *_: function())
+    (node,) = make_nodes(urls_of('a'), state_machine=machine)
+
+    async def reset_and_restore() -> None:
+        await node.solo()
+        backup = await node.operations.back_up()
+        await node.operations.leave()
+        await node.operations.reset()
+        await node.operations.restore(backup)
+
+    async with node:
+        with pytest.raises(ConsensualError, match=rf'{name}\(\) has returned a'):
+            await reset_and_restore()
+        assert node.status.failure is not None
 
 
 @pytest.mark.asyncio

@@ -214,10 +214,14 @@ class OwnSnapshot(bank()):
         self.fees = value
 
 
-class CachedDict(bank()):
+class Memo(dict):
+    """A snapshot may leave out the items of a subclass."""
+
+
+class CachedMemo(bank()):
     @cached_property
     def seen(self):
-        return {}
+        return Memo()
 
     @command
     def note(self, kibibytes: int) -> None:
@@ -238,7 +242,7 @@ class CachedNumber(bank()):
     ('cls', 'kibibytes', 'options', 'reason'),
     [
         (OwnSnapshot, 0, {}, 'snapshot()'),
-        (CachedDict, 0, {}, 'CachedDict.seen'),
+        (CachedMemo, 0, {}, 'CachedMemo.seen'),
         (CachedNumber, 0, {}, 'CachedNumber.seen'),
         (bank(), 600, {}, '512 KiB'),
         (bank(), 0, {'snapshot_every': 10**9}, 'snapshot_every'),

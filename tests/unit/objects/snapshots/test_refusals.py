@@ -151,21 +151,20 @@ class App:
     shop: Shop
 
 
-def test_part_in_another_part_begins_as_a_copy(caplog: pytest.LogCaptureFixture) -> None:
-    """As in release 1. Later it would be a copy only on the nodes that restore a snapshot."""
+def test_part_in_another_part_is_refused() -> None:
+    """It would be a copy only on the nodes that restore a snapshot."""
     account = Account(3)
-    machine = started(app := App(account, Shop(account)))
-    assert 'is in App.account and again in Shop.account' in caplog.text
-    apply(machine, 'account.deposit', {'amount': 1})
-    assert app == App(Account(4), Shop(Account(3)))
+    with pytest.raises(ValueError, match=r'is in App\.account and again in Shop\.account'):
+        started(App(account, Shop(account)))
+    machine = started(app := App(account, Shop(Account(3))))
     app.shop.account = account
     with pytest.raises(ValueError, match=r'is in App\.account and again in Shop\.account'):
         machine.snapshot()
 
 
-def test_frozen_record_in_two_places_of_the_initial_state_begins_as_two() -> None:
-    machine = started(Table(seats=[Seat(1)] * 2))
-    assert machine.snapshot()['parts']['']['seats'] == [{'row': 1}] * 2
+def test_frozen_record_in_two_places_of_the_initial_state_is_refused() -> None:
+    with pytest.raises(ValueError, match=r'is in Table\.seats and again in Table\.seats'):
+        started(Table(seats=[Seat(1)] * 2))
 
 
 def test_list_in_two_places_of_the_initial_state_is_refused() -> None:

@@ -13,11 +13,17 @@ NOTICED = 10.0
 
 
 class Counter:
-    """Counts. `fault` is called by each command, and `bias` is added to each result."""
+    """Counts. `fault` is called by each command, and `bias` is added to each result.
+
+    Until the first command, `value` counts as the initial state, so a node can start with any.
+    `snapshots` does not count the check at a node's first start.
+    """
 
     def __init__(self) -> None:
         self.value = 0
-        self.snapshots = self.restores = 0
+        self.snapshots = -1
+        self.restores = 0
+        self._is_new = True
         self.bias = 0
         self.format: Callable[[int], Any] = int
         self.fault: Callable[[], Any] = lambda: None
@@ -26,6 +32,7 @@ class Counter:
         self.queries = {'value': lambda _: self.value}
 
     def count(self, _: Any) -> int:
+        self._is_new = False
         self.fault()
         self.value += 1
         return self.value + self.bias
@@ -42,11 +49,13 @@ class Counter:
         return self.format(self.value)
 
     def restore(self, value: int) -> None:
+        self._is_new = False
         self.restores += 1
         self.value = value
 
     def reset(self) -> None:
-        self.value = 0
+        if not self._is_new:
+            self.value = 0
 
 
 class Counters(NodeCluster):

@@ -156,7 +156,7 @@ async def test_rest_of_a_batch_is_dropped_when_the_node_is_reset() -> None:
         await asyncio.gather(*await begin_batch_with_a_pause(cluster, 'b'))
         assert await cluster['a'].detach_nodes([cluster['b'].url]) is None
         await cluster.until(lambda: cluster['b'].status.role == 'detached')
-        resetting = asyncio.create_task(cluster['b'].detach())
+        resetting = asyncio.create_task(cluster['b'].operations.reset())
         await asyncio.sleep(1)
         cluster.ledgers['b'].gate.set()
         assert await resetting is None

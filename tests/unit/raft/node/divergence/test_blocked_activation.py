@@ -46,7 +46,7 @@ def test_no_state_is_captured_while_a_voter_is_down(monkeypatch):
     with upgraded(monkeypatch) as (simulation, follower):
         follower.crash()
         simulation.run(60)
-        assert simulation.leader.machine.captures == 0
+        assert simulation.leader.machine.captures == 1  # the check at its start
         follower.restart()
         simulation.run(25)
         assert follower.status.protocol_version == RELEASE
@@ -56,7 +56,7 @@ def test_differing_states_are_compared_ever_more_rarely_but_an_operator_need_not
     with upgraded(monkeypatch) as (simulation, follower):
         follower.machine.value = 1
         simulation.run(100)
-        assert (follower.machine.captures, follower.status.protocol_version) == (4, RELEASE - 1)
+        assert (follower.machine.captures, follower.status.protocol_version) == (5, RELEASE - 1)
         follower.machine.value = 0
         follower.call(follower.node.operations.upgrade()).result()
         assert follower.status.protocol_version == RELEASE

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from consensual.raft import CommandHandler, MessageKind
+from consensual.raft import CommandHandler, MessageKind, Node
 from consensual.raft.errors import InvariantViolated, OutcomeUnknown, ProcessorFailed
 from consensual.raft.interfaces import MachineHooks
 from consensual.storage import MemoryStorage
@@ -94,27 +94,45 @@ async def test_node_stops_if_the_migration_to_a_new_version_fails() -> None:
         assert cluster.ledgers['c'].entries == ['before']
 
 
-async def test_node_cannot_restart_if_it_applied_more_than_it_stored() -> None:
-    """After a restart, the log could get other entries at the indexes that were applied.
+async def apply_more_than_is_stored(node: Node, gate: Gate) -> None:
+    """Let a leader apply 0 to 4, which its followers store, and then let its own write fail."""
+    await node.execute('add', 0)
+    gate.open.clear()
+    for number in range(1, 5):
+        await node.execute('add', number)
+    gate.error = OSError('disk full')
+    gate.open.set()
+    await asyncio.sleep(HEARTBEAT)
+    assert node.status.failure is not None
+    gate.error = None
 
-    Here the followers store the entries, so the leader commits and applies them, but its own write
-    fails.
-    """
+
+async def test_node_that_applied_more_than_it_stored_replays_its_log_at_the_next_start() -> None:
+    """After a restart, the log could get other entries at the indexes that were applied."""
     gate = Gate()
     async with NodeCluster('abc', storages={'a': MemoryStorage(durable_after=gate)}) as cluster:
-        node = cluster['a']
-        assert await node.execute('add', 0) == 1
+        node, ledger = cluster['a'], cluster.ledgers['a']
         cluster.before_stop = gate.open.set
-        gate.open.clear()
-        for number in range(1, 5):
-            assert await node.execute('add', number) == number + 1
-        gate.error = OSError('disk full')
-        gate.open.set()
-        await asyncio.sleep(HEARTBEAT)
-        gate.error = None
+        await apply_more_than_is_stored(node, gate)
+        assert ledger.entries == [0, 1, 2, 3, 4], 'a stopped node keeps its state'
+        for number in 5, 6:  # an ordinary restart afterwards resets nothing
+            await node.start()
+            await node.execute('add', number)
+            await node.stop()
+        assert (ledger.entries, ledger.resets) == ([*range(7)], 1)
+
+
+async def test_plain_processors_cannot_restart_if_they_applied_more_than_is_stored() -> None:
+    """A replay would run them twice."""
+    gate = Gate()
+    storages = {'a': MemoryStorage(durable_after=gate)}
+    options = {'state_machine': None, 'processors': {'add': repr}}
+    async with NodeCluster('abc', storages=storages, **options) as cluster:
+        cluster.before_stop = gate.open.set
+        await apply_more_than_is_stored(cluster['a'], gate)
         for _ in range(2):
             with pytest.raises(InvariantViolated, match=r'its storage has.*make a new Node'):
-                await node.start()
+                await cluster['a'].start()
 
 
 async def test_node_cannot_restart_if_its_storage_was_erased_meanwhile() -> None:

@@ -80,17 +80,12 @@ async def test_last_node_waits_for_its_own_write_if_that_completes_a_majority():
             await lost
 
 
-class Sleeper:
-    def __init__(self):
-        self.processors = {'sleep': asyncio.sleep}
-
-    def reset(self):
-        """There is no state."""
-
-
 async def test_last_node_waits_only_until_it_has_applied_what_is_committed():
     clock = asyncio.get_running_loop().time
-    async with NodeCluster('ab', heartbeat=HEARTBEAT, state_machine=Sleeper()) as cluster:
+    processors = {'sleep': asyncio.sleep}
+    async with NodeCluster(
+        'ab', heartbeat=HEARTBEAT, state_machine=None, processors=processors
+    ) as cluster:
         leader = cluster['a']
         for name in 'ab':
             await cluster[name].execute('sleep', 0)

@@ -230,7 +230,7 @@ async def test_nodes_that_an_operator_reset_found_no_second_cluster() -> None:
         for name in 'ab':
             node = cluster[name]
             await cluster.until(lambda node=node: node.status.role == 'detached')
-            assert await node.detach() is None  # erases the data
+            await node.operations.reset()
         await asyncio.sleep(10 * ELECTION_TIMEOUT)
         assert [cluster[name].status.cluster_id for name in 'ab'] == [None, None]
 

@@ -135,13 +135,13 @@ async def test_last_member_can_detach_and_keeps_its_history() -> None:
             await node.execute('add', 2)
 
 
-async def test_detach_of_a_detached_node_resets_it() -> None:
+async def test_reset_erases_a_detached_node() -> None:
     """A reset erases the log, term, vote, snapshot, sessions and state (docs/design.md §2)."""
     async with NodeCluster('a') as cluster:
         node = cluster['a']
         await node.execute('add', 1)
         assert await node.detach() is None
-        assert await node.detach() is None  # resets the detached node
+        await node.operations.reset()
         status = node.status
         assert (status.term, status.last_index, status.commit_index) == (0, 0, 0)
         assert (status.applied_index, status.role, status.leader) == (0, 'detached', None)
@@ -166,7 +166,7 @@ async def test_reset_waits_for_the_running_processor() -> None:
         await asyncio.sleep(HEARTBEAT)
         assert await node.detach() is None
 
-        assert await node.detach() is None  # resets the detached node
+        await node.operations.reset()
 
         assert await node.query('entries', consistency='local') == []
         assert ledger.resets == 1
@@ -184,7 +184,7 @@ async def test_reset_node_does_not_use_its_old_session() -> None:
             assert await cluster[name].solo() is None
             assert await cluster[name].execute('add', f'{name}1') == 1
         assert await cluster['c'].detach() is None
-        assert await cluster['c'].detach() is None  # resets the detached node
+        await cluster['c'].operations.reset()
         assert await cluster['x'].attach_nodes(urls_of('c')) is None
         assert await cluster['c'].execute('add', 'c2') == 2
         assert await cluster['x'].execute('add', 'x2') == 3
@@ -198,7 +198,7 @@ async def test_reset_erases_the_storage() -> None:
         node = cluster['a']
         await node.execute('add', 1)
         await node.detach()
-        await node.detach()  # resets the detached node
+        await node.operations.reset()
         await node.stop()
         await node.start()
         assert (node.status.term, node.status.last_index) == (0, 0)
@@ -213,7 +213,7 @@ async def test_node_can_be_reset_and_attached_repeatedly() -> None:
             assert await cluster['c'].detach() is None
             text = await cluster['b'].attach_nodes(urls_of('c'))
             assert 'reset it first' in str(text)
-            assert await cluster['c'].detach() is None
+            await cluster['c'].operations.reset()
             assert cluster.ledgers['c'].entries == []
             assert await cluster['b'].attach_nodes(urls_of('c')) is None
             await cluster.until_equal()
@@ -277,3 +277,14 @@ async def test_last_voter_cannot_detach_while_a_node_is_being_attached() -> None
         assert await cluster['a'].detach_nodes(urls_of('d')) is None
         assert 'detached before it had caught up' in str(await change)
         assert await cluster['a'].detach() is None
+
+
+async def test_second_detach_never_erases_a_storage() -> None:
+    """It may be a retry, and the node may have the last copy of the data."""
+    async with NodeCluster('a') as cluster:
+        await cluster['a'].execute('add', 1)
+        assert await cluster['a'].detach() is None
+        assert 'operations.reset()' in str(await cluster['a'].detach())
+        node = cluster.recover('a')
+        await node.operations.solo()
+        assert await node.query('entries') == [1]

@@ -137,7 +137,7 @@ async def test_solo_after_a_reset_waits_for_its_entry_in_the_new_log() -> None:
         for number in range(5):
             await cluster['a'].execute('add', number)
         assert await cluster['a'].detach() is None
-        reset = asyncio.create_task(cluster['a'].detach())  # resets the detached node
+        reset = asyncio.create_task(cluster['a'].operations.reset())
         solo = asyncio.create_task(cluster['a'].solo())
         assert await asyncio.wait_for(asyncio.gather(reset, solo), timeout=60.0) == [None, None]
         assert cluster['a'].status.applied_index == cluster['a'].status.last_index > 0

@@ -95,7 +95,7 @@ def test_reset_during_a_backlog_erases_the_state_at_once(loop: BlockableLoop) ->
             await has_begun.wait()
 
             assert await node.detach() is None
-            assert await node.detach() is None  # resets the detached node
+            await node.operations.reset()
 
             assert (ledger.entries, ledger.resets) == ([], 1)
             await asyncio.gather(*calls)

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from consensual.raft import MessageKind, ReceiverUnavailable
-from consensual.raft.errors import AlreadyMember
-from tests.support.cluster import NodeCluster, delay, urls_of
+from consensual.raft import MessageKind, Node, ReceiverUnavailable, communication
+from consensual.raft.errors import AlreadyMember, InvalidParameters, NodeNotEmpty
+from tests.support.cluster import NodeCluster, delay, url_of, urls_of
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.limits import set_limits
 from tests.support.marks import in_virtual_time
@@ -206,11 +206,10 @@ async def test_command_that_failed_only_on_this_node_stays_reported():
         assert cluster.problems('b') == ['replay']
 
 
-@pytest.mark.parametrize('call', ['reset', 'detach'])
-async def test_requested_reset_starts_from_the_first_command(call):
+async def test_requested_reset_starts_from_the_first_command():
     async with Joins() as cluster:
         await cluster.interrupt()
-        await getattr(cluster['b'].operations, call)()
+        await cluster['b'].operations.reset(cleared=True)
         cluster.seen('b').clear()
         await cluster.attach()
         assert cluster.seen('b') == NUMBERS
@@ -259,7 +258,7 @@ async def test_other_history_is_replayed_and_reported_until_a_reset(own, caplog)
         await b.stop()
         await b.start()  # the processors still have their state
         assert cluster.problems('b') == ['history']
-        await b.operations.reset()
+        await b.operations.reset(cleared=True)
         assert cluster.problems('b') == []
 
 
@@ -320,7 +319,7 @@ async def test_learner_whose_cluster_is_gone_is_told_how_to_start_again():
             await b.operations.reset()
         await b.operations.solo()
         await b.operations.leave()
-        await b.operations.reset()
+        await b.operations.reset(cleared=True)
         cluster.seen('b').clear()
         await cluster.attach()
         assert cluster.seen('b') == NUMBERS
@@ -333,7 +332,7 @@ async def test_learner_whose_voter_was_replaced_and_erased_does_not_report_a_los
         assert 'was dropped' in await a.attach_nodes(urls_of('b'))
         await a.operations.attach_nodes(urls_of('c'))
         await a.operations.leave()
-        await a.operations.reset()
+        await a.operations.reset(cleared=True)
         await b.stop()
         await b.start()
         cluster.network.heal()
@@ -343,3 +342,68 @@ async def test_learner_whose_voter_was_replaced_and_erased_does_not_report_a_los
         await cluster.attach(by='c')
         assert cluster.seen('b') == NUMBERS
         assert not [it for it in b.problems() if it.kind == 'leader']
+
+
+@pytest.mark.parametrize('kind', [plain, beside_a_machine])
+async def test_reset_is_refused_until_the_effects_are_cleared(kind):
+    async with Joins(kind) as cluster:
+        b = cluster['b']
+        await cluster.attach()
+        await b.operations.leave()
+        last_index = b.status.last_index
+        with pytest.raises(InvalidParameters, match='cleared=True'):
+            await b.operations.reset()
+        assert (b.status.last_index, cluster.seen('b')) == (last_index, NUMBERS)
+        cluster.seen('b').clear()
+        await b.operations.reset(cleared=True)
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
+
+
+async def test_reset_needs_no_confirmation_before_the_first_command():
+    async with Joins() as cluster:
+        b = cluster['b']
+        await b.operations.solo()
+        await b.operations.leave()
+        await b.operations.reset()
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
+
+
+async def erase_by_a_second_detach(cluster):
+    """Replace `b` by a node in memory, which applies all commands, and then calls detach twice."""
+    journal = cluster.ledgers['b'] = Journal()
+    node = Node.from_url(url_of('b'), sender=cluster.network.sender('b'), **plain(journal))
+    cluster.receivers['b'].stop()
+    cluster.nodes['b'] = node
+    cluster.receivers['b'] = communication.Receiver(node, cluster.network.nodes)
+    cluster.receivers['b'].start()
+    await cluster.attach()
+    assert [await node.detach(), await node.detach(), node.status.last_index] == [None, None, 0]
+    return node
+
+
+@pytest.mark.parametrize('voter', [True, False])
+async def test_node_that_a_second_detach_has_erased_is_attached_only_once_it_is_cleared(voter):
+    async with Joins() as cluster:
+        b = await erase_by_a_second_detach(cluster)
+        await b.stop()
+        await b.start()
+        with pytest.raises(NodeNotEmpty, match='reset'):
+            await cluster['a'].operations.attach_nodes([b.url], voter=voter)
+        with pytest.raises(InvalidParameters, match='cleared=True'):
+            await b.operations.reset()
+        assert cluster.seen('b') == NUMBERS
+        cluster.seen('b').clear()
+        await b.operations.reset(cleared=True)
+        await cluster.attach()
+        assert cluster.seen('b') == NUMBERS
+
+
+async def test_node_that_a_second_detach_has_erased_can_start_a_new_cluster():
+    async with Joins() as cluster:
+        b = await erase_by_a_second_detach(cluster)
+        await b.operations.solo()
+        await b.operations.attach_nodes(urls_of('c'))
+        await cluster['c'].execute('add', 'new')
+        assert cluster.seen('c') == ['new']

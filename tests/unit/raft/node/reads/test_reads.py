@@ -119,7 +119,7 @@ async def test_read_that_waits_for_a_processor_fails_if_the_node_is_reset_meanwh
         )
         await asyncio.sleep(HEARTBEAT)
         assert await node.detach() is None  # the cluster ceases to exist
-        reset = asyncio.create_task(node.detach())
+        reset = asyncio.create_task(node.operations.reset())
         await asyncio.sleep(HEARTBEAT)
         ledger.gate.set()
         with pytest.raises(NotMember, match='a was reset'):
@@ -140,7 +140,7 @@ async def test_read_never_returns_erased_data() -> None:
                 await asyncio.sleep(0)
             is_over = read.done()
             assert await node.detach() is None  # the cluster ceases to exist
-            assert await node.detach() is None  # the data are erased
+            await node.operations.reset()
             with suppress(NotMember):
                 assert await read == [turns]
             if is_over:

@@ -259,7 +259,7 @@ async def test_state_is_restored_in_slices_and_changes_at_the_end() -> None:
     machine, seen = Words(), list[Any]()
     async with open_node(machine) as node:
         backup = await node.operations.back_up()
-    machine.reset()
+    machine = Words()
     async with open_empty_node(machine) as node:
         loop = asyncio.get_running_loop()
         machine.on_line = lambda: loop.call_soon(lambda: seen.append([*machine.words]))

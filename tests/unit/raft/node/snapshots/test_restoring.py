@@ -226,7 +226,7 @@ async def test_reset_while_the_state_is_restored_discards_the_snapshot() -> None
         await node.start()
         await asyncio.sleep(ELECTION_TIMEOUT)
         assert node.status.snapshot_index > 0
-        assert await node.detach() is None
+        await node.operations.reset()
         cluster.executor.resume()
         await asyncio.sleep(ELECTION_TIMEOUT)
         assert node.status.snapshot_index == node.status.applied_index == 0

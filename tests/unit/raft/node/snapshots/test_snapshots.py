@@ -315,8 +315,8 @@ async def test_reset_while_a_snapshot_is_encoded_discards_it() -> None:
         cluster.executor.pause()
         call = asyncio.create_task(node.take_snapshot())
         await asyncio.sleep(ELECTION_TIMEOUT)
-        for _ in range(2):  # the second call resets the detached node
-            assert await node.detach() is None
+        await node.operations.leave()
+        await node.operations.reset()
         cluster.executor.resume()
         await call
         assert node.status.snapshot_index == 0
@@ -329,8 +329,8 @@ async def test_reset_erases_the_snapshot() -> None:
     async with SnapshottingCluster('a') as cluster:
         await cluster.fill('a')
         await cluster['a'].take_snapshot()
-        for _ in range(2):  # the second call resets the detached node
-            assert await cluster['a'].detach() is None
+        await cluster['a'].operations.leave()
+        await cluster['a'].operations.reset()
         assert cluster['a'].status.snapshot_index == 0
         assert cluster.ledgers['a'].entries == []
         assert cluster.ledgers['a'].resets == 1

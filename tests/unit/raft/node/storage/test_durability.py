@@ -80,13 +80,12 @@ async def test_follower_acknowledges_only_durable_entries() -> None:
         assert isinstance(await cluster.leader.execute('add', 2), int)
 
 
-async def test_solo_and_detach_return_only_when_their_writes_are_durable() -> None:
-    """The first call of `detach` leaves the cluster, and the second one erases the data."""
+async def test_solo_detach_and_reset_return_only_when_their_writes_are_durable() -> None:
     gate = Gate()
     async with NodeCluster('', storage=MemoryStorage(durable_after=gate)) as cluster:
         node = cluster.make('a')
         cluster.before_stop = gate.open.set
-        for operation in node.solo, node.detach, node.detach:
+        for operation in node.solo, node.detach, node.operations.reset:
             gate.open.clear()
             call = asyncio.create_task(operation())
             await asyncio.sleep(ELECTION_TIMEOUT)

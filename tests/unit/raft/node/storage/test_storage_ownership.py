@@ -63,8 +63,8 @@ async def test_storage_without_data_accepts_another_node(is_reset: bool) -> None
         await first.start()
         if is_reset:
             assert await first.solo() is None
-            for _ in range(2):  # the second call resets the detached node
-                assert await first.detach() is None
+            await first.operations.leave()
+            await first.operations.reset()
         await first.stop()
         before = storage.copy_after_crash().load()
         assert before is not None

@@ -183,7 +183,7 @@ class TestUrls:
     async def test_urls_of_a_reset_node_contain_no_old_members(self) -> None:
         async with NodeCluster('ab') as cluster:
             assert await cluster['b'].detach() is None
-            assert await cluster['b'].detach() is None  # resets the detached node
+            await cluster['b'].operations.reset()
             assert url_of('a') not in cluster['b'].sender.urls
 
     async def test_urls_after_solo_contain_no_old_members(self) -> None:

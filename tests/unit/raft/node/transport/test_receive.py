@@ -119,7 +119,7 @@ async def test_corrupted_messages_do_not_change_a_node(seed: int) -> None:
         await cluster['b'].ensure_linearizable()
         assert await cluster['b'].transfer_leadership() is None
         assert await cluster['d'].detach() is None
-        assert await cluster['d'].detach() is None  # the second call resets the node
+        await cluster['d'].operations.reset()
         status = cluster['d'].status
         for _, kind, message in log.messages:
             for _ in range(5):
