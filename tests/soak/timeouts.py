@@ -224,7 +224,8 @@ def _change_role(node: SimulatedNode, other: SimulatedNode, timeout: float, rand
         if len(status.voters) > len(VOTERS):
             random.choice((node.detach_nodes, node.demote))(other.name, timeout=timeout)
     elif other.status.role == 'detached':
-        other.detach()  # erases what it has from an earlier membership
+        if not other.status.awaits_readmission:
+            other.reset(cleared=True)  # erases what it has from an earlier membership
         node.attach_nodes(other.name, timeout=timeout, voter=random.random() < 0.7)
 
 

@@ -148,8 +148,9 @@ async def test_node_compacts_its_log_again_once_its_state_is_replaced(cure):
         await cluster['a'].execute('add', 'x')
         await asyncio.sleep(2 * INTERVAL)
         guests = Guests('x')
-        guests.names = ['x']  # with a different state, the node would stop
         node = cluster.make('r', state_machine=guests)
+        await node.start()
+        guests.names = ['x']  # with a different state, the node would stop
         await cluster['a'].operations.attach_nodes([node.url], voter=False)
         await cluster.until(lambda: reports(node))
         if cure == 'reset':

@@ -103,7 +103,7 @@ async def test_wrong_copy_is_replaced_as_the_documentation_says() -> None:
         url = cluster['c'].url
         assert await cluster['a'].detach_nodes([url]) is None
         await cluster.until(lambda: cluster['c'].status.role == 'detached')
-        assert await cluster['c'].detach() is None  # erases its data
+        await cluster['c'].operations.reset()
         assert await cluster['a'].attach_nodes([url]) is None
         assert found(await cluster['a'].verify()) == ('abc', '', '')
 
