@@ -11,7 +11,6 @@ from consensual import (
     Metric,
     Overloaded,
     ProcessorFailed,
-    Table,
     command,
     direct,
     with_timeout,
@@ -103,11 +102,9 @@ def test_command_cannot_pause_a_queue_before_protocol_10():
 @in_virtual_time
 async def test_pause_is_visible_but_no_problem_and_no_waiting_time():
     def look():
-        tables = [each for each in cluster.node.measure_parts() if isinstance(each, Table)]
         return (
             read_metric(cluster, 'queue_paused'),
             pytest.approx(read_metric(cluster, 'queue_oldest_ready_seconds'), abs=1),
-            any('paused' in row for table in tables for row in table.rows),
             'PAUSED' in str(cluster.node.overview().rows()),
         )
 
@@ -116,10 +113,10 @@ async def test_pause_is_visible_but_no_problem_and_no_waiting_time():
         problems = cluster.node.problems()
         await queue.pause()
         await asyncio.sleep(600)
-        assert (look(), cluster.node.problems()) == ((1, 0, True, True), problems)
+        assert (look(), cluster.node.problems()) == ((1, 0, True), problems)
         await queue.resume()
         await asyncio.sleep(20)
-        assert look() == (0, 20, False, False)
+        assert look() == (0, 20, False)
 
 
 @in_virtual_time

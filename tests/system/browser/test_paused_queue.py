@@ -1,0 +1,34 @@
+"""The dashboard shows a pause, and stops showing it when the queue is resumed."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from selenium.webdriver import Chrome
+
+from consensual import Client
+from tests.integration.processes import webhooks
+from tests.integration.processes.webhooks import Hook, Service
+from tests.support.browser import FIND_LAYOUT_PROBLEMS, NEEDS_BROWSER
+from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.support.processes.cluster import Process, free_urls, started_cluster
+from tests.system.browser.demo_page import open_page, text, until
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.long, *NEEDS_BROWSER]
+
+
+async def test_pause_is_shown_while_it_lasts(browser: Chrome, tmp_path: Path) -> None:
+    urls = free_urls(3)
+    flags = '--state-machine', f'{webhooks.__name__}:Service'
+    nodes = [Process(url, tmp_path / str(url.port), flags=flags) for url in urls]
+    async with started_cluster(nodes), Client(urls, timeout=60) as client:
+        hooks = client.object(Service).hooks
+        await hooks.put_many([Hook('acme', 'invoice')] * 21)
+        await hooks.pause()
+        await open_page(browser, urls[0])
+        await until(lambda: text(browser, '#parts').count('Paused: no job starts') == 1)
+        assert browser.execute_script(FIND_LAYOUT_PROBLEMS) == []
+        browser.save_screenshot(tmp_path / 'paused.png')
+        await hooks.resume()
+        await until(lambda: 'jobs resume' not in text(browser, '#parts'))
+        await asyncio.to_thread(browser.get, 'about:blank')
