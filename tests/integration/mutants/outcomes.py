@@ -109,8 +109,8 @@ OUTCOMES = (
         'reset_keeps_the_state',
         Edit(
             'driver/apply/machine.py',
-            '            self.state_machine.reset()',
-            '            pass',
+            "refuse_coroutine(reset(), 'reset()')",
+            'pass',
         ),
         'a reset erases the state machine (docs/design.md §2)',
         0,
