@@ -1,15 +1,12 @@
-"""A blocking lock as a decorator holds while the function runs, or warns once."""
+"""A lock as a decorator is held while the function runs, or refuses that function."""
 
-import sys
 from collections.abc import AsyncIterator, Iterator
-from functools import partial
+from functools import partial, wraps
 from typing import Any
 
 import pytest
 
-from tests.support.objects.clusters import blocking_node
-
-Log = pytest.LogCaptureFixture
+from tests.support.objects.clusters import blocking_node, one_node
 
 
 @pytest.fixture
@@ -26,49 +23,67 @@ def is_free(cluster: Any) -> bool:
         return False
 
 
-def test_async_functions_get_one_warning_each(cluster: Any, caplog: Log) -> None:
-    for _ in range(2):
-
-        @cluster.lock('export')
-        async def export() -> None:
-            pass
-
-        @cluster.lease()
-        async def stream() -> AsyncIterator[int]:
-            yield 1
-
-    first, second = caplog.messages
-    assert '.export, which is async' in first
-    assert '.stream, which is async' in second
+def plain() -> int:
+    return 1
 
 
-def test_warning_shows_no_arguments_of_a_partial(cluster: Any, caplog: Log) -> None:
-    async def upload(token: str) -> None:
-        pass
-
-    cluster.lock('export')(partial(upload, 'swordfish'))
-    assert '.upload, which is async' in caplog.text
-    assert 'swordfish' not in caplog.text
+async def coroutine() -> int:
+    return 1
 
 
-def test_generator_gets_a_warning_only_if_it_runs_without_the_lock(
-    cluster: Any, caplog: Log
+def generator() -> Iterator[int]:
+    yield 1
+
+
+async def async_generator() -> AsyncIterator[int]:
+    yield 1
+
+
+class AsyncCallable:
+    async def __call__(self) -> int:
+        return 1
+
+
+def traced(function: Any) -> Any:
+    return wraps(function)(lambda: function())  # noqa: PLW0108 - hides what kind it is
+
+
+@pytest.mark.parametrize(
+    'function', [coroutine, partial(coroutine), AsyncCallable(), generator, async_generator]
+)
+def test_blocking_lock_refuses_a_function_that_would_run_after_the_release(
+    cluster: Any, function: Any
 ) -> None:
-    @cluster.lock('export')
-    def rows() -> Iterator[bool]:
-        yield is_free(cluster)
-
-    (was_free,) = rows()
-    assert was_free == (sys.version_info < (3, 15))
-    assert ('.rows, which is a generator' in caplog.text) == was_free
+    with pytest.raises(TypeError, match='would run after the release'):
+        cluster.lock('export')(function)
 
 
-def test_plain_function_holds_the_lock_without_a_warning(cluster: Any, caplog: Log) -> None:
+@pytest.mark.parametrize('function', [coroutine, async_generator])
+def test_blocking_lock_refuses_the_call_of_a_hidden_async_function(
+    cluster: Any, function: Any
+) -> None:
+    decorated = cluster.lock('export')(traced(function))
+    with pytest.raises(TypeError, match='would run after the release'):
+        decorated()
+    assert is_free(cluster)
+
+
+@pytest.mark.asyncio
+async def test_async_lock_decorates_only_async_functions() -> None:
+    async with one_node() as cluster:
+        for function in plain, traced(plain), generator, async_generator:
+            with pytest.raises(TypeError, match='only an `async def`'):
+                cluster.lock('export')(function)
+        for function in coroutine, partial(coroutine), traced(coroutine), AsyncCallable():
+            assert await cluster.lock('export')(function)() == 1
+
+
+def test_plain_function_holds_the_lock(cluster: Any) -> None:
     @cluster.lock('export')
     def rows() -> Iterator[bool]:
         return (row for row in [is_free(cluster)])
 
-    assert ([*rows()], caplog.messages) == ([False], [])
+    assert list(rows()) == [False]
 
 
 def test_function_can_be_passed_by_keyword_as_to_any_context_decorator(cluster: Any) -> None:

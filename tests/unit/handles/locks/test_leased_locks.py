@@ -29,7 +29,7 @@ async def test_caller_beyond_the_limit_of_the_queue_is_refused(
         waiting = asyncio.create_task(seconds_to_acquire(a))
         await asyncio.sleep(1)
         with pytest.raises(Overloaded, match='which is the limit'):
-            await seconds_to_acquire(a)
+            await asyncio.create_task(seconds_to_acquire(a))
         waiting.cancel()
 
 

@@ -1,60 +1,70 @@
-"""A task that waits for a lock which it holds gets a warning, unless that wait can end."""
+"""A caller that would wait for ever for a lock which it holds gets an error instead."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextvars import copy_context
+from functools import partial
 
 import pytest
 
 from tests.support.marks import in_virtual_time
-from tests.support.objects.clusters import one_node
+from tests.support.objects.clusters import LIMIT, blocking_node, one_node, start_thread
 
-pytestmark = in_virtual_time
-
-LONG = 25
-"""Seconds that are enough for two warnings."""
+NESTED = partial(pytest.raises, RuntimeError, match="already holds the lock 'ann'")
 
 
-async def test_nested_lock_is_reported_once_and_works_without_the_inner_one(caplog):
-    async with one_node() as cluster:
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(LONG), cluster.lock('ann'), cluster.lock('ann', ttl=600):
+class TestTasks:
+    pytestmark = in_virtual_time
+
+    async def test_nested_lock_is_refused_and_the_outer_one_stays_held(self):
+        async with one_node() as cluster, asyncio.timeout(5), cluster.lock('ann'):
+            with NESTED():
+                async with cluster.lock('bob'), cluster.lock('ann'):
+                    pass
+            with pytest.raises(TimeoutError, match='another caller holds it'):
+                async with cluster.lock('ann', timeout=1):
+                    pass
+
+    async def test_job_is_refused_the_lock_under_which_it_runs(self):
+        async def job(_):
+            with NESTED():
+                async with cluster.lock('ann'):
+                    pass
+            return 'refused'
+
+        async with one_node() as cluster, asyncio.timeout(5):
+            assert await cluster.run_exclusively('ann', job) == 'refused'
+
+    async def test_holder_may_start_a_task_that_waits(self):
+        async def take_turn():
+            async with cluster.lock('ann') as token:
+                return token
+
+        async with one_node() as cluster:
+            async with cluster.lock('ann') as first:
+                second = asyncio.create_task(take_turn())
+                await asyncio.sleep(1)
+            assert await second > first
+
+
+@pytest.mark.parametrize('inner', ['lock', 'decorator', 'run_exclusively'])
+def test_nested_lock_of_a_thread_is_refused(inner):
+    def nest():
+        with cluster.lock('ann'), NESTED():
+            calls[inner]()
+
+    with blocking_node() as cluster:
+        calls = {
+            'lock': cluster.lock('ann').__enter__,
+            'decorator': cluster.lock('ann')(list),
+            'run_exclusively': partial(cluster.run_exclusively, 'ann', str),
+        }
+        start_thread(nest).result(LIMIT / 10)
+
+
+def test_thread_may_probe_its_lock_and_start_a_thread_that_waits():
+    with blocking_node() as cluster:
+        with cluster.lock('ann'):
+            second = start_thread(partial(copy_context().run, cluster.lock('ann')(list)))
+            with pytest.raises(TimeoutError), cluster.lock('ann', timeout=0.01):
                 pass
-        async with cluster.lock('ann'), cluster.lock('bob'):
-            await asyncio.sleep(LONG)
-    (warning,) = caplog.messages
-    assert "'ann', which it already holds" in warning
-
-
-async def test_holder_may_probe_its_lock(caplog):
-    async with one_node() as cluster, cluster.lock('ann'):
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(1), cluster.lock('ann'):
-                pass
-        with pytest.raises(TimeoutError):
-            async with cluster.lock('ann', timeout=LONG):
-                pass
-    assert caplog.messages == []
-
-
-async def test_holder_may_start_a_task_that_waits(caplog):
-    async def take_turn():
-        async with cluster.lock('ann'):
-            pass
-
-    async with one_node() as cluster, asyncio.TaskGroup() as tasks, cluster.lock('ann'):
-        tasks.create_task(take_turn())
-        await asyncio.sleep(LONG)
-    assert caplog.messages == []
-
-
-async def test_another_task_may_release_the_outer_lock(caplog):
-    async def release_later():
-        await asyncio.sleep(2)
-        await stack.aclose()
-
-    async with one_node() as cluster, AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
-        await stack.enter_async_context(cluster.lock('ann'))
-        tasks.create_task(release_later())
-        async with cluster.lock('ann'):
-            await asyncio.sleep(LONG)
-    assert caplog.messages == []
+        assert second.result(LIMIT) == []

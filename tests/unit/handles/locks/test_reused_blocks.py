@@ -1,6 +1,7 @@
 """A lock, a lease or a permit is for one `async with`. A second one says so."""
 
 import asyncio
+import gc
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -46,12 +47,18 @@ async def test_decorated_function_gets_a_new_block_for_each_call(open_block: Any
         assert [await double(1), await double(2)] == [2, 4]
 
 
-async def test_block_that_nothing_refers_to_ends_with_a_warning(
-    open_block: Any, caplog: pytest.LogCaptureFixture
-) -> None:
-    async with one_node(Semaphore(1)) as cluster:
+async def test_block_that_nothing_refers_to_stays_held(open_block: Any) -> None:
+    async def hold() -> None:
         await AsyncExitStack().enter_async_context(open_block(cluster))
-        open_block(cluster)  # never entered
-        async with asyncio.timeout(5), open_block(cluster):
-            pass
-    assert ['nothing refers to it' in message for message in caplog.messages] == [True]
+        gc.collect(1)
+        await asyncio.sleep(15)
+        check_held()
+
+    async with one_node(Semaphore(1)) as cluster:
+        await asyncio.create_task(hold())
+
+
+async def test_block_has_no_truth_value(open_block: Any) -> None:
+    async with one_node(Semaphore(1)) as cluster:
+        with pytest.raises(TypeError, match='write `async with'):
+            bool(open_block(cluster))

@@ -44,3 +44,11 @@ def test_threads_take_turns(kind: str) -> None:
         shared = cluster.lock('x') if kind == 'lock' else cluster.object().acquire()
         list(pool.map(work, range(12)))
     assert (tokens, len({*tokens})) == (sorted(tokens), 12)
+
+
+def test_block_has_no_truth_value() -> None:
+    cluster = BlockingCluster('memory://x', peers=['memory://x'], state=Semaphore(1), data=None)
+    with cluster:
+        for block in cluster.lock('x'), cluster.lease(), cluster.object().acquire(timeout=0):
+            with pytest.raises(TypeError, match='write `with'):
+                bool(block)
