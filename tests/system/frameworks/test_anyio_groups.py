@@ -52,7 +52,7 @@ async def test_running_job_gets_its_grace(cancel_once: Any) -> None:
         assert await mails.sizes() == EMPTY
 
 
-async def test_exclusive_job_finishes_its_cleanup(cancel_once: Any) -> None:
+async def test_exclusive_job_finishes_its_cleanup_without_the_wrapper() -> None:
     has_begun, has_ended = asyncio.Event(), asyncio.Event()
 
     async def lead(_: int) -> None:
@@ -64,7 +64,7 @@ async def test_exclusive_job_finishes_its_cleanup(cancel_once: Any) -> None:
             has_ended.set()
 
     async with one_node(None) as cluster:
-        await run_until(has_begun, cancel_once, cluster.run_exclusively, 'report', lead)
+        await run_until(has_begun, cluster.run_exclusively, 'report', lead)
         assert has_ended.is_set()
 
 

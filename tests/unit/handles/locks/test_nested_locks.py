@@ -6,44 +6,46 @@ from functools import partial
 
 import pytest
 
-from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import LIMIT, blocking_node, one_node, start_thread
+from tests.support.objects.shelf import in_virtual_time
 
 NESTED = partial(pytest.raises, RuntimeError, match="already holds the lock 'ann'")
 
 
-class TestTasks:
-    pytestmark = in_virtual_time
+@in_virtual_time
+async def test_nested_lock_is_refused_and_the_outer_one_stays_held():
+    async with one_node() as cluster, asyncio.timeout(5), cluster.lock('ann'):
+        with NESTED():
+            async with cluster.lock('bob'), cluster.lock('ann'):
+                pass
+        with pytest.raises(TimeoutError, match='another caller holds it'):
+            async with cluster.lock('ann', timeout=1):
+                pass
 
-    async def test_nested_lock_is_refused_and_the_outer_one_stays_held(self):
-        async with one_node() as cluster, asyncio.timeout(5), cluster.lock('ann'):
-            with NESTED():
-                async with cluster.lock('bob'), cluster.lock('ann'):
-                    pass
-            with pytest.raises(TimeoutError, match='another caller holds it'):
-                async with cluster.lock('ann', timeout=1):
-                    pass
 
-    async def test_job_is_refused_the_lock_under_which_it_runs(self):
-        async def job(_):
-            with NESTED():
-                async with cluster.lock('ann'):
-                    pass
-            return 'refused'
+@in_virtual_time
+async def test_job_is_refused_the_lock_under_which_it_runs():
+    async def job(_):
+        with NESTED():
+            async with cluster.lock('ann'):
+                pass
+        return 'refused'
 
-        async with one_node() as cluster, asyncio.timeout(5):
-            assert await cluster.run_exclusively('ann', job) == 'refused'
+    async with one_node() as cluster, asyncio.timeout(5):
+        assert await cluster.run_exclusively('ann', job) == 'refused'
 
-    async def test_holder_may_start_a_task_that_waits(self):
-        async def take_turn():
-            async with cluster.lock('ann') as token:
-                return token
 
-        async with one_node() as cluster:
-            async with cluster.lock('ann') as first:
-                second = asyncio.create_task(take_turn())
-                await asyncio.sleep(1)
-            assert await second > first
+@in_virtual_time
+async def test_holder_may_start_a_task_that_waits():
+    async def take_turn():
+        async with cluster.lock('ann') as token:
+            return token
+
+    async with one_node() as cluster:
+        async with cluster.lock('ann') as first:
+            second = asyncio.create_task(take_turn())
+            await asyncio.sleep(1)
+        assert await second > first
 
 
 @pytest.mark.parametrize('inner', ['lock', 'decorator', 'run_exclusively'])
