@@ -46,7 +46,10 @@ OTHER_NAMES = 'client.token', 'consensual.http.server', 'node.first_index', 'Sch
 BARE = re.compile(r'`@?([a-z]+(?:_[a-z]+)+(?=[`(])|[a-z]+(?=\())')
 """A function, method or argument without its class, such as `put_many` or `solo()`."""
 
-FOREIGN_PAGES = 'CHANGELOG.md', 'CONTRIBUTING.md', 'metrics.md', 'migration.md', 'patroni.md'
+FOREIGN_PAGES = (
+    *('CHANGELOG.md', 'CONTRIBUTING.md', 'comparison.md'),
+    *('metrics.md', 'migration.md', 'patroni.md'),
+)
 """Their bare names are also those of other programs, of tests, of metrics, or of the past."""
 
 FOREIGN_NAMES = 'exclude_unset', 'first_piece', 'full_fsync', 'sell'
