@@ -4,6 +4,8 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from consensual.raft.core.log import Entry
+
 
 class Stage(StrEnum):
     """How far a member has got with confirming its replay."""
@@ -21,13 +23,22 @@ class SourceStatus(Struct, frozen=True):
 
     hash: see `Fingerprints.source`.
     start_index: the last entry that its log had when it started.
+    first_contact: see `State.first_contact`.
     stop_index: up to which entry its own clean stop confirms its replay; 0 if it has no such stop.
     """
 
     hash: str = ''
     stage: Stage = Stage.CONFIRMED
     start_index: int = 0
+    first_contact: tuple[int, float] | None = None
     stop_index: int = 0
+
+    def was_running_at(self, index: int, entry: Entry) -> bool:
+        """Return whether the member was already running when that entry was appended."""
+        if self.first_contact is None or index <= self.start_index:
+            return False
+        term, time = self.first_contact
+        return term <= entry.term and time <= entry.time
 
     @property
     def may_be_refused(self) -> bool:

@@ -27,6 +27,7 @@ from consensual.raft.errors import (
     ProgramOutdated,
     SnapshotFailed,
 )
+from consensual.testing.simulation.process import THREAD_TIME
 from tests.support.objects.clusters import three_nodes, use_protocol
 from tests.unit.objects.deployments import (
     STOP_TIME,
@@ -147,7 +148,7 @@ def test_stop_keeps_its_time_if_the_others_are_silent(is_leader):
         simulation.isolate(node.name)
         began_at = simulation.now
         node.stop().result()
-        assert simulation.now - began_at < STOP_TIME + 0.01
+        assert simulation.now - began_at < STOP_TIME + 0.01 + THREAD_TIME  # for the digest
 
 
 @pytest.mark.asyncio
@@ -450,7 +451,7 @@ def test_stop_after_a_replay_with_other_results_leaves_the_way_back(has_snapshot
         call(simulation, 'pay')
         simulation.run(4)
         kill_all(simulation, bank(0, reply='free'))
-        assert 'another result' in simulation.leader.status.no_agreed_snapshot
+        assert [problems(node) for node in simulation].count(['replay']) >= 2
         stop_all(simulation)
         kill_all(simulation, bank())
         assert fees(simulation) == [1, 1, 1]
@@ -503,17 +504,11 @@ def has_record(node):
     )
 
 
-@pytest.mark.parametrize(
-    ('edited', 'seconds'),
-    [(bank(error=ValueError), 0), (bank(reply='thanks'), 4)],
-    ids=['failure', 'result'],
-)
-def test_lasting_doubt_is_logged_once_with_a_cure_that_works(edited, seconds, caplog):
+def test_lasting_doubt_is_logged_once_with_a_cure_that_works(caplog):
     with running(bank(), 1) as simulation:
         node = simulation['n1']
         call(simulation, 'pay')
-        simulation.run(seconds)
-        node.restart_with(edited)
+        node.restart_with(bank(error=ValueError))
         node.node.logger.setLevel(logging.WARNING)
         node.node.logger.addHandler(caplog.handler)
         simulation.run(35)

@@ -75,7 +75,8 @@ def start_first_version(request: pytest.FixtureRequest) -> Iterator[Simulation]:
 def upgrade(simulation: Simulation, version: type, *changes: str, hold: bool = False) -> None:
     for node in simulation:
         node.restart_with(version, changes=changes, hold=hold).result()
-    simulation.run(4)
+        simulation.run(1)  # a voter that is still running confirms the replay
+    simulation.run(3)
 
 
 @pytest.mark.more

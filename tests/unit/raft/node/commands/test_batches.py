@@ -138,7 +138,7 @@ async def test_node_that_stops_in_a_batch_goes_on_with_its_next_command() -> Non
     async with NodeCluster('abc') as cluster:
         await asyncio.gather(*await begin_batch_with_a_pause(cluster, 'b'))
         stopping = asyncio.create_task(cluster['b'].stop())
-        await asyncio.sleep(1)
+        await asyncio.sleep(3)  # the stop has given up waiting for the end of the batch
         cluster.ledgers['b'].gate.set()
         await stopping
         assert cluster.ledgers['b'].entries == [0, 1]

@@ -55,9 +55,12 @@ def test_node_continues_on_another_loop_and_applies_each_command_once(
         assert await node.execute('add', 'new') == 61
         await node.stop()
 
-    # The first node writes the log, and its processor does nothing. The second node has the same
-    # storage and an empty ledger, so it applies the whole log.
-    loop.run_until_complete(write_log(cluster.make('a', processors={'burn': str})))
+    # The first node writes the log. The second node has the same storage and an empty ledger, so it
+    # applies the whole log.
+    first = cluster.make('a', state_machine=ledger, processors={'burn': burn})
+    loop.run_until_complete(write_log(first))
+    ledger = Ledger()
+    has_begun.clear()
     node = cluster.make('a', state_machine=ledger, processors={'burn': burn})
     loop.run_until_complete(start_applying(node))
     loop.close()

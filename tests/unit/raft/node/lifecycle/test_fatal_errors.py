@@ -212,6 +212,7 @@ async def test_waiting_reader_does_not_see_the_state_after_a_failed_migration(re
     async with SnapshottingCluster('abc', snapshot_every=1000) as cluster:
         node = cluster.recover('c', state_machine=ledger, changes=['new'])
         await node.ensure_linearizable()
+        await asyncio.sleep(HEARTBEAT)  # until then, its changed source delays activations
         cluster.network.add(cut, receiver='c', kinds=[MessageKind.APPEND_ENTRIES])
         await cluster['a'].execute('add', 'before')
         read = await start(

@@ -1,0 +1,60 @@
+"""Tells operators why a replay was not confirmed, and what they can do."""
+
+from collections.abc import Collection
+
+from consensual.raft.commands.conditional import quote_action
+from consensual.raft.core.configuration import Address
+from consensual.raft.driver.apply.failures import ACCEPT_ADVICE, ChangedPast
+from consensual.raft.errors import ProgramOutdated
+
+ACCEPT_VARIABLE = 'CONSENSUAL_ACCEPT_REPLAY'
+"""The environment variable that accepts the replay of one version, named by its source."""
+
+MISSED_STOP = 'its replay gives another state than the one in which it was stopped'
+REFUSED_BY_OTHER = 'another voter has refused it'
+NO_DIGEST = 'the state cannot be encoded, so no digest can confirm its replay'
+
+
+def explain_no_witness(*, has_stopped: bool, stop_failure: str) -> str:
+    """Return why neither a clean stop nor a voter can confirm a replay."""
+    if has_stopped:
+        cause = 'most voters were not stopped cleanly'
+    elif stop_failure:
+        cause = f'its last stop counts as a kill, because {stop_failure}'
+    else:
+        cause = (
+            'its last run ended without stop(), as after a crash, SIGKILL, or a SIGTERM that the '
+            'program does not handle'
+        )
+    return f'nothing can confirm its replay: no voter is serving, and {cause}'
+
+
+def refuse(node: Address, source: str, reason: str, edited: Collection[str]) -> ProgramOutdated:
+    """Return the error that stops a node whose source is `source`."""
+    names = ', '.join(sorted({quote_action(name) for name in edited}))
+    edit = f' The code of {names} has changed.' if names else ''
+    snapshot = (
+        f'run `consensual snapshot --all --node {node.url.removesuffix("/")}` or call'
+        if node.url.startswith('http')
+        else 'call'
+    )
+    return ProgramOutdated(
+        f'{node.id} cannot run this version: {reason}.{edit} No data was lost. Start the previous '
+        'version again. Then put the edit behind a flag in `changes`; or stop the callers, '
+        f'{snapshot} node.operations.take_agreed_snapshot(), and restart all nodes with this '
+        'version. If the edit does not change what a command does, you can instead start this '
+        f'version with the environment variable {ACCEPT_VARIABLE}={source}'
+    )
+
+
+def changed_results(number: int, actions: Collection[str]) -> ChangedPast:
+    """Return the mismatch for commands that had other results, although no edit is known."""
+    return ChangedPast(
+        number,
+        f'The replay up to index {number} has changed the result of '
+        + ', '.join(sorted({quote_action(name) for name in actions})),
+        'A setting, a package or the code that it uses has changed, or it is not deterministic. '
+        f"Undo the change, then restart the node's process. To keep the current state instead, "
+        f'{ACCEPT_ADVICE}',
+        keeps_log=True,
+    )
