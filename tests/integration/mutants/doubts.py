@@ -34,8 +34,14 @@ DOUBTS = (
     ),
     _tested(
         'stop_ends_the_inquiry',
-        Edit(DIVERGENCE, 'self._disputes.resume()', 'pass'),
+        Edit(DIVERGENCE, 'self._disputes.resume()  #', 'pass  #'),
         'lost_inquiry_is_repeated_even_after_a_stop_but_not_for_ever',
+    ),
+    _tested(
+        'erased_log_confirms_a_failure',
+        Edit(DISPUTES, 'if self._applier.history.kept is not None:', 'if False:'),
+        'failure_from_before_the_erasure_is_still_disputed',
+        'tests/unit/raft/node/processors/test_plain_processors.py',
     ),
     _tested(
         'lasting_doubt_sends_a_command',
@@ -141,7 +147,7 @@ DOUBTS = (
     ),
     _tested(
         'backup_counts_a_batch_as_one_entry',
-        Edit('../cli/backup.py', ' + read_batched(snapshot.data)', ''),
+        Edit('../cli/backup.py', 'snapshot.index + read_batched(snapshot.data)', 'snapshot.index'),
         'summary_counts_each_command_of_a_batch_as_the_status_does',
         'tests/unit/http/rest/test_backups.py',
     ),
