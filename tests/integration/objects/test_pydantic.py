@@ -46,7 +46,7 @@ async def test_json_gets_validated_defaults_as_the_model_makes_them() -> None:
         assert await cluster.node.execute('show', {'offer': {}}) == repr(Offer())
 
 
-def test_check_for_resizing_reads_no_deprecated_field(caplog: pytest.LogCaptureFixture) -> None:
+def test_check_for_resizing_reads_no_deprecated_field() -> None:
     """A deprecated field is a descriptor, which warns of each read."""
 
     class Game(pydantic.BaseModel):
@@ -59,7 +59,9 @@ def test_check_for_resizing_reads_no_deprecated_field(caplog: pytest.LogCaptureF
 
     with warnings.catch_warnings(action='ignore'):
         machine = started(Game())
-    with warnings.catch_warnings(record=True, action='always') as caught:
+    with (
+        warnings.catch_warnings(record=True, action='always') as caught,
+        pytest.raises(RuntimeError, match="has changed the length of 'scores'"),
+    ):
         machine.queries['score']({})
     assert caught == []
-    assert "has changed the length of 'scores'" in caplog.text

@@ -17,6 +17,10 @@ class Guest:
         return []
 
 
+class Memo(dict[str, int]):
+    """A snapshot may leave out the items of a subclass, so only `check_commands` examines them."""
+
+
 @dataclass
 class Hotel:
     guests: dict[str, Guest] = field(default_factory=dict)
@@ -24,7 +28,7 @@ class Hotel:
 
     @cached_property
     def table(self) -> dict[str, int]:
-        return {}
+        return Memo()
 
     @cached_property
     def names(self) -> set[str]:
@@ -85,7 +89,7 @@ class Hotel:
     ],
 )
 def test_state_in_a_cached_property_is_found(method: str, place: str) -> None:
-    with pytest.raises(CopiesDiffer, match=f'{method}.* in {place}, .*cached_property'):
+    with pytest.raises(CopiesDiffer, match=f'{method}(?=.*{place}).*cached_property'):
         check_commands(Hotel, [(method, 'ann')])
 
 

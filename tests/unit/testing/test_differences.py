@@ -20,6 +20,8 @@ NUMBERS = count()
 class Stock:
     counts: dict[str, int] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    # The node itself notices if a query resizes an attribute, but not a nested container.
+    asked: dict[str, dict[str, int]] = field(default_factory=lambda: {'all': {}})
 
     @command
     def deliver(self, item: str) -> None:
@@ -44,7 +46,7 @@ class Stock:
 
     @query
     def look_up(self, item: str) -> int:
-        return self.counts.setdefault(item, 0)
+        return self.asked['all'].setdefault(item, 0)
 
 
 @dataclass
@@ -69,7 +71,7 @@ def test_small_attribute_beside_a_backlog_is_shown_by_place_and_values(jobs: int
         n1.call(n1.machine.parcels.put_many([f'order {n}' for n in range(jobs + 1)])).result()
 
     text = first_violation(Shop, act)
-    assert "is 0 at ['stock.']['counts']['coffee'], but nothing on the first node" in text
+    assert "is 0 at ['stock.']['asked']['all']['coffee'], but nothing on the first node" in text
     assert 'does a query' in text  # the command that it names is innocent
 
 
@@ -79,7 +81,7 @@ def test_query_that_writes_after_the_last_command_is_shown() -> None:
         n2.call(n2.machine.stock.look_up('coffee')).result()
 
     text = first_violation(Shop, act)
-    assert "state 0 at ['stock.']['counts']['coffee'], but after the last command it was" in text
+    assert "state 0 at ['stock.']['asked']['all']['coffee'], but after the last command" in text
 
 
 @pytest.mark.parametrize(
@@ -139,9 +141,9 @@ def test_states_are_copied_only_in_settle_on_request() -> None:
         nodes = simulation.start_cluster(3)
         for _ in range(5):
             nodes[0].execute('touch').result()
-        assert [node.machine.copies for node in nodes] == [0, 0, 0]
+        assert [node.machine.copies for node in nodes] == [1, 1, 1]  # by each node's start
         settle(simulation)
-        assert [node.machine.copies for node in nodes] == [1, 1, 1]
+        assert [node.machine.copies for node in nodes] == [2, 2, 2]
 
 
 @pytest.mark.parametrize('is_restored', [False, True])
@@ -159,7 +161,7 @@ def test_settle_still_compares_the_final_states(*, is_restored: bool) -> None:
         n3.call(n3.machine.stock.look_up('coffee')).result()
 
     text = first_violation(Shop, act, compares_states=False)
-    assert "0 at ['stock.']['counts']['coffee'], but another node has nothing" in text
+    assert "0 at ['stock.']['asked']['all']['coffee'], but another node has nothing" in text
 
 
 def test_settle_refuses_an_unwatched_simulation_and_names_the_faster_one() -> None:

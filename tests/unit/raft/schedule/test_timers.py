@@ -173,7 +173,8 @@ async def test_verify_finds_a_node_with_another_timer() -> None:
 async def test_reset_erases_the_timers() -> None:
     async with agendas() as cluster:
         await cluster['c'].execute('set', [[100, 'note', 1]])
-        assert [await cluster['c'].detach(), await cluster['c'].detach()] == [None, None]
+        await cluster['c'].operations.leave()
+        await cluster['c'].operations.reset()
         assert (cluster['a'].schedule.timer_count, cluster['c'].schedule.timer_count) == (1, 0)
 
 

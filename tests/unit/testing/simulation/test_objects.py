@@ -101,11 +101,7 @@ def test_object_without_marked_methods_is_refused() -> None:
         simulation.start_cluster(1)
 
 
-def test_part_that_is_also_in_another_part_becomes_two_objects(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    """With a warning, as in a `Cluster`."""
-
+def test_part_that_is_also_in_another_part_is_refused() -> None:
     @dataclass
     class Sum:
         counter: Counter
@@ -118,11 +114,9 @@ def test_part_that_is_also_in_another_part_becomes_two_objects(
         counter = Counter()
         return Pair(counter, Sum(counter))  # type: ignore[arg-type]
 
-    with Simulation(make) as simulation:
-        (node,) = simulation.start_cluster(1)
-        node.call(node.machine.right.add(2)).result()
-        assert (node.machine.left.total, node.machine.right.counter.total) == (0, 2)
-    assert 'is in Pair.left and again in Sum.counter' in caplog.text
+    refusal = r'is in Pair\.left and again in Sum\.counter'
+    with pytest.raises(ValueError, match=refusal), Simulation(make) as simulation:
+        simulation.start_cluster(1)
 
 
 @dataclass
