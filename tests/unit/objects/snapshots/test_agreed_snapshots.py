@@ -397,7 +397,8 @@ def test_differing_states_are_a_problem_until_the_voters_agree():
         edited.restart_with(bank(5))
         call(simulation, 'pay')
         simulation.run(12)
-        assert [problems(node) for node in simulation] == [['state']] * 3
+        for node in simulation:
+            assert problems(node) == (['failed'] if node is edited else ['state'])
         edited.restart_with(bank())
         simulation.run(25)
         assert [problems(node) for node in simulation] == [[]] * 3
@@ -552,7 +553,7 @@ def test_suspect_voter_objects():
         assert simulation.run_until(lambda: suspect.status.failure is not None)
         suspect.restart_with(bank())
         assert simulation.run_until(lambda: suspect.status.commands_to_replay > 0)
-        assert 'being compared' in suspect.status.no_agreed_snapshot
+        assert 'may have a wrong state' in suspect.status.no_agreed_snapshot
 
 
 def test_reworded_result_is_harmless():

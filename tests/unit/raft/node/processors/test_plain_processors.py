@@ -206,6 +206,17 @@ async def test_command_that_failed_only_on_this_node_stays_reported():
         assert cluster.problems('b') == ['replay']
 
 
+async def test_failure_from_before_the_erasure_is_still_disputed():
+    async with Joins() as cluster:
+        a = cluster['a']
+        cluster.ledgers['b'].gate = SimpleNamespace(wait=None, set=list)  # the handler will raise
+        await a.execute('add when open', 'lost')
+        await cluster.interrupt(a.status.commit_index)
+        await asyncio.sleep(5)  # meanwhile, `b` has no voter to ask
+        await cluster.attach()
+        await cluster.until(lambda: cluster['b'].status.obstacles)
+
+
 async def test_requested_reset_starts_from_the_first_command():
     async with Joins() as cluster:
         await cluster.interrupt()
