@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from consensual.testing.simulation.call import Call
+from consensual.testing.simulation.call import Call, peek_error
 from consensual.testing.simulation.simulation import Simulation
 
 
@@ -87,7 +87,7 @@ class Clients:
         )
 
         def count_and_continue(_: Call[Any]) -> None:
-            if call.error is None:
+            if peek_error(call) is None:
                 self.acknowledged += not request.is_query
                 self.read += request.is_query
             self._schedule_next(client, random)

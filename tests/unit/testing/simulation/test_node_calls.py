@@ -1,10 +1,12 @@
 """Calls that were written for a `Node` also work on a simulated node."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
+from consensual.raft.errors import UnknownAction
 from consensual.testing import ProcessCrashed, SimulatedNode, Simulation
 from tests.support.ledger import Ledger
 
@@ -28,7 +30,8 @@ def test_history_has_the_same_outcomes_for_enqueue_as_for_execute() -> None:
         with Simulation(Ledger, seed=1) as simulation:
             (node,) = simulation.start_cluster(1)
             send(node, 'add', 7)
-            send(node, 'sub', 7)
+            with suppress(UnknownAction):
+                send(node, 'sub', 7).result()
             simulation.run(1)
             histories.append([(it.request, it.outcome) for it in simulation.history])
     assert len(histories[0]) == 2
