@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 from consensual._compat import load_lazily
 
 if TYPE_CHECKING:
-    from consensual._net.access import Access, InsecureAddress
+    from consensual._net.access import Access
+    from consensual._net.exposure import InsecureAddress
     from consensual.http.client.blocking import BlockingClient
     from consensual.http.client.client import Client
     from consensual.http.peer.sender import Sender
@@ -29,7 +30,7 @@ else:
             'Access': 'consensual._net.access',
             'BlockingClient': 'consensual.http.client.blocking',
             'Client': 'consensual.http.client.client',
-            'InsecureAddress': 'consensual._net.access',
+            'InsecureAddress': 'consensual._net.exposure',
             'Receiver': 'consensual.http.receiver',
             'Rest': 'consensual.http.rest.routes',
             'Sender': 'consensual.http.peer.sender',

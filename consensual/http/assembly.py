@@ -5,7 +5,7 @@ from typing import Any
 
 from yarl import URL
 
-from consensual._net.access import InsecureAddress
+from consensual._net.exposure import InsecureAddress, make_refusal
 from consensual._net.limits import Tokens, host_and_port
 from consensual.http.peer.sender import Sender
 from consensual.http.receiver import Receiver
@@ -34,10 +34,8 @@ def make_client_port(
             accepts_peers=False,
         )
     except InsecureAddress as error:
-        raise InsecureAddress(
-            f'anyone who can reach {bind} could control this node: pass a secret as '
-            'client_token=…, or bind to 127.0.0.1'
-        ) from error
+        advice = 'pass a secret as client_token=…, or bind to 127.0.0.1'
+        raise make_refusal(error.danger, advice) from None
 
 
 def assemble(
@@ -57,7 +55,7 @@ def assemble(
 
     make_node: returns the node with that URL and sender.
     tls, peer_token: both are used for outgoing and for incoming connections.
-    insecure_text: the message of `InsecureAddress`, which names the settings of the caller.
+    insecure_text: the advice in an `InsecureAddress`, which names the settings of the caller.
     bind: `HOST:PORT` to listen on; None for the URL's host and port.
     receiver_options: further arguments of `Receiver`.
 
@@ -71,5 +69,5 @@ def assemble(
             node, host=host, port=port, ssl=tls, peer_token=peer_token, **receiver_options
         )
     except InsecureAddress as error:
-        raise InsecureAddress(insecure_text) from error
+        raise make_refusal(error.danger, insecure_text) from None
     return sender, node, receiver

@@ -64,6 +64,10 @@ def replace_file(path: Path, data: bytes) -> None:
     path.with_suffix('.new').replace(path)
 
 
+def token_of(generation: str, kind: str) -> str:
+    return f'{generation}-{kind}'.ljust(32, '.')
+
+
 class Site:
     """The nodes, nginx, and the files of both. The nodes use mutual TLS, so clients need nginx."""
 
@@ -94,7 +98,9 @@ class Site:
 
     def set_tokens(self, *generations: str) -> None:
         for kind in KINDS:
-            (self.folder / kind).write_text(''.join(f'{it}-{kind}\n' for it in generations))
+            (self.folder / kind).write_text(
+                ''.join(f'{token_of(it, kind)}\n' for it in generations)
+            )
 
     def add_host(self) -> Process:
         url = free_url().with_scheme('https')
@@ -156,7 +162,7 @@ class Site:
         return [problem['kind'] for problem in json.loads(command.log[-1])['problems']]
 
     def client(self, generation: str) -> Client:
-        return Client([self.url], token=f'{generation}-token', ssl=self.context, timeout=30)
+        return Client([self.url], token=token_of(generation, 'token'), ssl=self.context, timeout=30)
 
 
 class Load:

@@ -107,7 +107,7 @@ async def test_new_application_waits_for_a_member_then_is_held_and_then_activate
         await deployment.start(0, kind, changes=changes)
         assert await deployment.run('status') == 0
         assert f'{STILL_ACTIVE} (the new one is waiting for {late})\n' in capsys.readouterr().out
-        assert await deployment.run('upgrade') == 0
+        assert await deployment.run('upgrade') == 1
         out, err = capsys.readouterr()
         assert out == f'in use: consensual {RELEASE}\n'
         lines = ['consensual: nothing was activated', f'consensual: {late} lacks {missing}', ADVICE]
@@ -138,7 +138,7 @@ async def test_upgrade_that_activates_a_part_names_the_member_that_lacks_the_res
     async with deployed(tmp_path) as deployment:
         await deployment.start(0, changes=['fee'])
         await deployment.start(1, changes=['fee', 'tax'])
-        assert await deployment.run('upgrade') == 0
+        assert await deployment.run('upgrade') == 1
     assert capsys.readouterr().err.splitlines() == [
         'consensual: only the features that all members support are active',
         f"consensual: {deployment.names[0]} lacks the change 'tax'",
@@ -171,7 +171,7 @@ async def test_new_release_is_not_taken_for_a_new_application(
         await deployment.start(0)
         assert await deployment.run('status') == 0
         assert f', protocol version {RELEASE - 1} is still active\n' in capsys.readouterr().out
-        assert await deployment.run('upgrade') == 0
+        assert await deployment.run('upgrade') == 1
     assert f'{deployment.names[1]} lacks protocol version {RELEASE}\n' in capsys.readouterr().err
 
 
@@ -226,7 +226,7 @@ async def test_member_without_a_port_is_compared_over_the_clusters_transport(
         await new.ensure_linearizable(timeout=60)
         async with http.Receiver(new, host=port.host, port=port.port, accepts_peers=False):
             assert await consensual('status', '--node', port, '--timeout', 60) == 0
-            assert await consensual('upgrade', '--node', port) == 0
+            assert await consensual('upgrade', '--node', port) == 1
             assert await consensual('status', '--json', '--node', port, '--timeout', 60) == 0
     out, err = capsys.readouterr()
     members = json.loads(out.splitlines()[-1])['members']

@@ -14,7 +14,7 @@ from aiohttp import ClientSession
 from grpc import aio
 from yarl import URL
 
-from consensual.http import Receiver, Sender
+from consensual.http import InsecureAddress, Receiver, Sender
 from consensual.machines import KeyValueStore
 from consensual.raft import Node
 from consensual.testing.free_ports import free_url
@@ -92,15 +92,14 @@ async def test_second_further_address_does_not_change_what_the_others_serve(fail
                     assert (response.status == 404) == (base != url)
 
 
-@pytest.mark.parametrize('options', [{}, {'client_token': 'perch'}, {'insecure': True}])
-async def test_unprotected_further_address_on_the_network_causes_a_warning(
-    options: dict[str, Any], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_unprotected_further_address_on_the_network_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async with receiving(free_url(), **options) as receiver:
-        await receiver.listen_for_etcd('127.0.0.1', free_url().port)
-        monkeypatch.setattr('consensual.http.receiver.is_loopback', lambda _: False)
-        await receiver.listen_for_etcd('127.0.0.1', free_url().port)
-    assert caplog.text.count('insecure=True') == (not options)
+    """The test lets the loopback address count as a network."""
+    async with receiving(free_url()) as receiver:
+        monkeypatch.setattr('consensual._net.exposure.is_loopback', lambda _: False)
+        with pytest.raises(InsecureAddress, match='insecure=True'):
+            await receiver.listen_for_etcd('127.0.0.1', free_url().port)
 
 
 async def test_mutual_tls_holds_for_grpc_and_browsers_stay_with_http_1(tmp_path: Path) -> None:
@@ -215,10 +214,10 @@ async def test_stop_closes_connections_of_every_kind() -> None:
         writer.close()
 
 
-async def test_further_address_accepts_the_hosts_of_asyncio_and_reports_its_real_port() -> None:
+async def test_further_address_reports_its_real_port() -> None:
     url = free_url()
     async with receiving(url) as receiver, ClientSession() as session:
-        await receiver.listen_for_etcd(b'127.0.0.1', 0)
+        await receiver.listen_for_etcd('127.0.0.1', 0)
         with pytest.raises(OSError):  # noqa: PT011
             await receiver.listen_for_etcd('127.0.0.1', url.port)
         async with session.get(url.with_port(receiver.etcd.grpc_port) / 'status') as response:

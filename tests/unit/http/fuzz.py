@@ -24,6 +24,7 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from consensual._net.framing import Connection
+from consensual.http import Access
 from consensual.http.client import protocol
 from consensual.http.client.server import ClientServer
 from consensual.http.peer.handshake import HandshakeServer
@@ -39,12 +40,13 @@ from tests.support.http.raw_connections import (
     UPGRADE,
     frames_of,
 )
-from tests.support.http.serving import Open
 from tests.unit.http.fake_transports import FakeTransport
 
 # The id of the cluster, then the id and the incarnation of the sender, then those of the receiver.
 ROUTE = ['cluster', 'a:1', 'incarnation', 'b:1', 'incarnation']
 FIELDS: dict[str, Any] = {'route': ROUTE, 'version': 1, 'term': 2}
+ACCESS = Access(hosts=None, insecure=True)  # the fake connections have no address
+
 MESSAGES: tuple[tuple[MessageKind, dict[str, Any]], ...] = (
     (MessageKind.READ_INDEX, FIELDS),
     (MessageKind.TIMEOUT_NOW, FIELDS),
@@ -124,7 +126,7 @@ def target_of(name: str, node: Node) -> tuple[OpenConnection, list[tuple[int, by
     """Return the target with that name, and the kinds and data of valid messages for it."""
     encode = msgspec.msgpack.encode
     if name == 'nodes':
-        server = PeerServer(node, Open(), HandshakeServer(node.url, None))
+        server = PeerServer(node, ACCESS, HandshakeServer(node.url, None))
         large = b''.join(encode(message) for _, message in MESSAGES * 200)
         messages = [(int(kind), encode(message)) for kind, message in MESSAGES]
         messages = [*messages * 10, (int(MessageKind.PROPOSE), large)]
@@ -132,7 +134,7 @@ def target_of(name: str, node: Node) -> tuple[OpenConnection, list[tuple[int, by
     if name == 'clients':
         messages = [(0, encode([request])) for request in REQUESTS]
         messages += [(0, encode(REQUESTS[:count])) for count in range(4)]
-        return partial(accept, ClientServer(node, Open()).serve), messages
+        return partial(accept, ClientServer(node, ACCESS).serve), messages
     messages = [
         (0, encode(protocol.Answers('http://a:1', 'x', ANSWERS[:count], 2, False)))
         for count in range(5)

@@ -14,7 +14,12 @@ from consensual.testing.free_ports import free_url
 
 @asynccontextmanager
 async def listening(**options: Any) -> AsyncIterator[tuple[Node, ClientSession]]:
-    """Serve a detached node; yield it, and an HTTP session for its URL."""
+    """Serve a detached node; yield it, and an HTTP session for its URL.
+
+    options: arguments of `Receiver`. A client token or an operator token gets a peer token.
+    """
+    if options.keys() & {'client_token', 'operator_token'}:
+        options.setdefault('peer_token', 'of peers')
     url = free_url()
     node = Node.from_url(url, sender=Sender(url), state_machine=KeyValueStore())
     async with Receiver(node, **options), node, ClientSession(url) as session:

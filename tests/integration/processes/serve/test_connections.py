@@ -22,7 +22,7 @@ from tests.support.processes.cluster import (
 )
 from tests.support.processes.program import killed_at_the_end
 
-TOKEN = 'swordfish'  # noqa: S105
+TOKEN = 'swordfish' * 4
 DESCRIPTORS = 128
 """How many file descriptors a node may have open."""
 

@@ -13,10 +13,14 @@ from consensual.cli.serve import joining, main
 from consensual.cli.serve import joining as reminders
 from consensual.cli.serve.joining import remind_while_unavailable
 from consensual.cli.serve.main import load_state_machine
+from consensual.http import Sender
 from consensual.machines import KeyValueStore
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import keep_prepared
+from consensual.raft import Node
 from consensual.raft.admin.regular_verification import verify_regularly
+from consensual.raft.errors import ProgramOutdated
+from consensual.storage.backup import write_backup
 from consensual.testing.free_ports import free_url
 from tests.support.cluster import NodeCluster, url_of
 from tests.support.http.served_cluster import nodes_served
@@ -116,7 +120,6 @@ async def test_node_with_data_ignores_the_peers_of_a_restore(
 @pytest.mark.parametrize(
     ('function', 'work'),
     [
-        ('consensual.cli.serve.main.join_or_create_cluster', 'joining a cluster'),
         ('consensual.raft.admin.duties.verify_regularly', 'comparing the states'),
         ('consensual.objects.preparation.keep_prepared', 'preparing the object'),
     ],
@@ -175,3 +178,21 @@ async def test_state_machine_is_found_in_the_current_directory(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, 'path', [each for each in sys.path if each])
     assert type(load_state_machine('nearby_shop:Shop')).__name__ == 'Shop'
+
+
+async def test_server_ends_if_it_cannot_restore_its_backup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It would otherwise pass its health check without any data."""
+    monkeypatch.setattr('gc.freeze', lambda: None)
+    url = free_url()
+    async with Sender(url) as sender:
+        store = KeyValueStore()
+        old = Node.from_url(url, sender=sender, state_machine=store, peers=[url], changes=['fee'])
+        async with old:
+            await old.execute('put', {'key': 'a', 'value': 1})
+            write_backup(tmp_path / 'backup', await old.operations.back_up())
+    config = Config(url, tmp_path / 'data', restore=tmp_path / 'backup', heartbeat=0.01)
+
+    with pytest.raises(ProgramOutdated, match='fee'):
+        await asyncio.wait_for(main.serve(config, Secrets(), KeyValueStore()), 30)

@@ -17,7 +17,7 @@ from aiohttp import ClientSession
 from cryptography.hazmat.primitives import serialization
 
 from consensual import TLS, BlockingClient, Client
-from consensual.http import Receiver, Sender
+from consensual.http import InsecureAddress, Receiver, Sender
 from consensual.raft import Gauge, Node, Problem
 from consensual.raft.errors import InvalidParameters
 from consensual.testing.free_ports import free_url
@@ -143,6 +143,44 @@ async def test_truststore_gets_one_warning_if_it_widens_mutual_tls(
     finally:
         truststore.extract_from_ssl()
     assert ['truststore' in message for message in caplog.messages] == [True]
+
+
+async def test_mutual_tls_of_truststore_does_not_replace_the_tokens(tmp_path: Path) -> None:
+    """Nothing listens: a receiver checks its address when it is created."""
+    truststore = pytest.importorskip('truststore')
+    tls = issue(tmp_path, trustme.CA())
+    url = free_url().with_scheme('https')
+    node = Node.from_url(url, sender=Sender(url, ssl=tls))
+    Receiver(node, host='', ssl=tls)
+    truststore.inject_into_ssl()
+    try:
+        Receiver(node, host='', ssl=tls, peer_token='pike', client_token='perch')  # noqa: S106
+        with pytest.raises(InsecureAddress, match='truststore'):
+            Receiver(node, host='', ssl=tls)
+    finally:
+        truststore.extract_from_ssl()
+
+
+@pytest.mark.parametrize(('issuer', 'days'), [('old', 10), ('new', 20)])
+async def test_expiry_of_the_issuer_counts_beside_an_authority_with_the_same_name(
+    issuer: str, days: int, tmp_path: Path
+) -> None:
+    def create(name: str, options: str) -> bytes:
+        line = 'openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+        line += f' -keyout {name}.key -out {name}.pem {options}'
+        subprocess.run(line.split(), cwd=tmp_path, check=True, capture_output=True)
+        return (tmp_path / f'{name}.pem').read_bytes()
+
+    if shutil.which('openssl') is None:
+        pytest.skip('not installed: openssl')
+    both = create('old', '-subj /CN=ca -days 10') + create('new', '-subj /CN=ca -days 20')
+    (tmp_path / 'ca.pem').write_bytes(both)
+    create('node', f'-subj /CN=node -days 800 -CA {issuer}.pem -CAkey {issuer}.key')
+    tls = TLS(tmp_path / 'node.pem', tmp_path / 'node.key', tmp_path / 'ca.pem')
+
+    (gauge,) = Reloading(tls, tls.server_context).check('a', is_for_peers=False)
+
+    assert round((gauge.value - datetime.now(UTC).timestamp()) / 86_400) == days
 
 
 async def test_former_certificate_is_used_until_the_files_fit_together(tmp_path: Path) -> None:

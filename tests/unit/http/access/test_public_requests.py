@@ -36,7 +36,7 @@ async def served_node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[URL]:
     url = free_url()
     sender = communication.Sender([url], {})
     node = Node.from_url(url, sender=sender, state_machine=KeyValueStore())
-    async with asyncio.timeout(60), Receiver(node, client_token=TOKEN), node:
+    async with asyncio.timeout(60), Receiver(node, client_token=TOKEN, peer_token=TOKEN), node:
         yield url
 
 

@@ -293,7 +293,7 @@ async def test_peer_with_another_token_is_refused_and_both_nodes_log_that(
     """
     client_url = free_url()
     async with (
-        listening(peer_token=other, client_token='of clients') as node,  # noqa: S106
+        listening(peer_token=other, client_token=other and 'of clients') as node,
         sending_to(node.url, client_url, token=own) as send,
     ):
         for _ in range(3):

@@ -89,7 +89,9 @@ class Server:
             AUTHORITY.configure_trust(self.context)
             options['ssl'] = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
             AUTHORITY.issue_cert('127.0.0.1').configure_cert(options['ssl'])
-        self.receiver = Receiver(self.node, **{'client_token': 'sesame', **options})
+        self.receiver = Receiver(
+            self.node, **{'client_token': 'sesame', 'peer_token': 'of peers', **options}
+        )
 
     async def _wait(self, is_waiting: bool) -> str:
         if is_waiting:

@@ -28,7 +28,7 @@ async def ask(node: Node, path: str = 'readyz', method: str = 'GET') -> tuple[in
 
 async def test_readiness_needs_no_token_and_gives_no_reason() -> None:
     node = make_node(processors={})
-    async with Receiver(node, client_token=TOKEN), node:
+    async with Receiver(node, client_token=TOKEN, peer_token=TOKEN), node:
         status, text = await ask(node)
         assert (status, 'cluster' in text) == (503, False)
         await node.operations.solo()
@@ -92,7 +92,7 @@ async def test_route_of_the_application_comes_first(path: str) -> None:
 
 async def test_key_value_node_keeps_the_checks_of_etcd() -> None:
     node = make_node(state_machine=KeyValueStore())
-    async with Receiver(node, client_token=TOKEN), node:
+    async with Receiver(node, client_token=TOKEN, peer_token=TOKEN), node:
         await node.operations.solo()
 
         async def is_ready() -> bool:
