@@ -20,7 +20,7 @@ COPY consensual consensual
 # hadolint ignore=DL3013
 RUN python -m pip install --no-cache-dir '.[serve]'
 RUN useradd --system --uid 1000 --key SYS_UID_MAX=1000 consensual \
-    && install -d -o consensual -m 700 /data
+    && install -d -o consensual -m 700 /data /tokens
 USER 1000
 VOLUME /data
 EXPOSE 8000
