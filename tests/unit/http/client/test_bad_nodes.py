@@ -35,7 +35,9 @@ INVALID = [
 
 
 @asynccontextmanager
-async def fake_node(data: bytes) -> AsyncIterator[tuple[URL, list[bytes]]]:
+async def fake_node(
+    data: bytes, cluster_id: str = 'cluster'
+) -> AsyncIterator[tuple[URL, list[bytes]]]:
     """Serve a fake node; yield its URL, and the list of messages with requests that it received.
 
     data: sent after each message with requests. The answer to the first message, which is empty, is
@@ -46,7 +48,7 @@ async def fake_node(data: bytes) -> AsyncIterator[tuple[URL, list[bytes]]]:
     async def serve(connection: RawConnection) -> None:
         await connection.accept()
         await connection.receive()
-        connection.send(0, data=encode(Answers(str(url), 'cluster', [], 2, False)))
+        connection.send(0, data=encode(Answers(str(url), cluster_id, [], 2, False)))
         while (message := await connection.receive()).kind == 0:
             received.append(message.data)
             connection.writer.write(data)
@@ -57,7 +59,10 @@ async def fake_node(data: bytes) -> AsyncIterator[tuple[URL, list[bytes]]]:
 
 @pytest.mark.parametrize('number', range(len(INVALID)))
 async def test_client_switches_to_another_node_after_invalid_data(number: int) -> None:
-    async with fake_node(INVALID[number]) as (url, received), ServedCluster(1) as cluster:
+    async with (
+        ServedCluster(1) as cluster,
+        fake_node(INVALID[number], cluster.members[0].node.status.cluster_id) as (url, received),
+    ):
         (member,) = cluster.members
         await member.close()  # so that the client connects to the fake node first
         async with Client([url, member.url], timeout=60.0) as client:

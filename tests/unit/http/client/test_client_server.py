@@ -83,11 +83,13 @@ async def test_node_reports_its_leader_to_a_new_client_and_after_each_change() -
         old = cluster.leader
         wire.send()
         message = decode_answers((await wire.connection.receive()).data)
-        assert message == Answers(f'{old.url}/', str(old.node.status.cluster_id), [], 2, True)
+        status = old.node.status
+        voters = tuple(url.authority for url in status.voters)
+        assert message == Answers(f'{old.url}/', str(status.cluster_id), [], 2, True, voters)
         await old.node.transfer_leadership()
         while message.leader in ('', f'{old.url}/'):
             message = decode_answers((await wire.connection.receive()).data)
-        assert message.leader == f'{cluster.leader.url}/'
+        assert (message.leader, message.voters) == (f'{cluster.leader.url}/', ())
 
 
 @pytest.mark.more
