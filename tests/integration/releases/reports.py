@@ -1,10 +1,11 @@
 """An application that gets a `Cron`: `python reports.py FOLDER URL PEER…`.
 
-With a release that has no `Cron`, it is the application before that change.
+With the environment variable `WITHOUT_CRON`, it is the application before that change.
 """
 
 import asyncio
 import logging
+import os
 import sys
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -12,13 +13,15 @@ from datetime import datetime
 from consensual import Cluster, collections
 from consensual.collections import Counter
 
+HAS_CRON = 'WITHOUT_CRON' not in os.environ
+
 
 @dataclass
 class Before:
     sales: Counter = field(default_factory=Counter)
 
 
-if hasattr(collections, 'Cron'):
+if HAS_CRON:
 
     @dataclass
     class Shop(Before):
@@ -38,7 +41,7 @@ async def report(due: datetime) -> None:
 async def main(folder: str, url: str, *peers: str) -> None:
     async with Cluster(url, peers=peers, state=Shop(), data=folder, timeout=120) as cluster:
         print('serving', flush=True)  # noqa: T201
-        if hasattr(collections, 'Cron'):
+        if HAS_CRON:
             await cluster.state.cron.run(collections.Schedule('report', '0 0 29 2 *', report))
         await asyncio.Event().wait()
 

@@ -1,4 +1,4 @@
-"""A `Cron` is added to a running application of the last release without one."""
+"""A `Cron` is added to a running application of the previous release."""
 
 import asyncio
 import sys
@@ -8,6 +8,7 @@ import pytest
 
 from consensual import Client
 from tests.integration.releases import reports
+from tests.support.history import previous_release
 from tests.support.processes.cluster import free_urls, wait_until
 from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.processes.releases import PRESENT, code_of
@@ -19,7 +20,7 @@ pytestmark = [
 
 
 async def test_cron_is_added_in_a_rolling_upgrade(tmp_path: Path) -> None:
-    old = code_of('0.11')
+    old = code_of(previous_release()) | {'WITHOUT_CRON': '1'}
     urls = free_urls(3)
     command = sys.executable, reports.__file__, tmp_path / 'data'
     first, second, third = nodes = [Program([*command, it, *urls], environment=old) for it in urls]

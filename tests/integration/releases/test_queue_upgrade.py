@@ -1,4 +1,7 @@
-"""A rolling upgrade with a backlog, kept results, and workers of the earlier release."""
+"""A rolling upgrade with a backlog, kept results, and workers of the previous release.
+
+An older release has created the cluster, so its protocol version is still active.
+"""
 
 import asyncio
 import sys
@@ -9,6 +12,7 @@ import pytest
 from consensual import Client
 from consensual.raft.errors import NotInUse
 from consensual.raft.records import RELEASE
+from tests.support.history import previous_release
 from tests.support.pipeline.processes import NODE_FLAGS, Worker, compare_states, count_unfinished
 from tests.support.pipeline.stages import KEEP, STAGES, Page, Pipeline, result_of
 from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
@@ -54,9 +58,12 @@ async def restart(node: Process, code: Code) -> None:
 async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(
     release: int, version: str, tmp_path: Path
 ) -> None:
-    old = code_of(version)
+    oldest = code_of(version)
+    old = code_of(previous_release())
     urls = free_urls(3)
-    nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=NODE_FLAGS) for it in urls]
+    nodes = [
+        Process(it, tmp_path / str(it.port), environment=oldest, flags=NODE_FLAGS) for it in urls
+    ]
     first, second, third = nodes
     fetcher, converter, publisher = workers = [Worker(stage, 0.2, urls, old) for stage in STAGES]
     async with (
@@ -64,6 +71,7 @@ async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(
         killed_at_the_end(*workers, timeout=600),
         Client(urls, timeout=120) as client,
     ):
+        await cluster.restart_all(old)
         pipeline = client.object(Pipeline)
         producer = Producer(pipeline)
         await fetcher.start()

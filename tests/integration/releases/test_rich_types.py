@@ -3,7 +3,7 @@
 import asyncio
 import os
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager
 from datetime import datetime
 from subprocess import PIPE, Popen
 from zoneinfo import ZoneInfo
@@ -14,6 +14,7 @@ from consensual import Client
 from consensual.testing.free_ports import free_url
 from tests.integration.releases import diary
 from tests.integration.releases.diary import Diary, Labels, Meeting, Room, make_node
+from tests.support.history import previous_release
 from tests.support.processes.releases import code_of
 
 NINE = datetime(2026, 3, 28, 9, tzinfo=ZoneInfo('Europe/Berlin'))
@@ -29,11 +30,10 @@ async def book(*diaries):
         )
 
 
-@pytest.fixture
-def old_nodes(tmp_path):
-    urls = [str(free_url()) for _ in range(3)]
-    environment = os.environ | code_of('0.6')
-    start = sys.executable, diary.__file__, tmp_path / 'data'
+@contextmanager
+def running(version, folder, urls):
+    start = sys.executable, diary.__file__, folder
+    environment = os.environ | code_of(version)
     nodes = {
         it: Popen([*start, it, *urls], env=environment, stdin=PIPE, stdout=PIPE) for it in urls
     }
@@ -44,6 +44,17 @@ def old_nodes(tmp_path):
         for each in nodes.values():
             with each:
                 each.kill()
+
+
+@pytest.fixture
+def old_nodes(tmp_path):
+    """Nodes of the previous release, in a cluster that 0.6 has created with protocol version 3."""
+    urls = [str(free_url()) for _ in range(3)]
+    with running('0.6', tmp_path / 'data', urls) as founders:
+        for each in founders.values():
+            each.communicate(timeout=60)
+    with running(previous_release(), tmp_path / 'data', urls) as nodes:
+        yield nodes
 
 
 @pytest.mark.asyncio

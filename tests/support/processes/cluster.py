@@ -113,6 +113,14 @@ class ProcessCluster:
             return False
         return True
 
+    async def restart_all(self, code: Mapping[str, str]) -> None:
+        """Stop all nodes, and start them with other code, to skip releases."""
+        for process in self.processes:
+            assert await process.terminate() == 0
+            process.environment = code
+        await asyncio.gather(*(process.start() for process in self.processes))
+        await wait_until(self.has_converged)
+
     async def has_converged(self) -> bool:
         """Return whether all nodes are voters, know the leader, and have applied the whole log."""
         try:

@@ -14,6 +14,7 @@ from consensual.collections import Queue, QueueSizes
 from consensual.testing.free_ports import free_url
 from tests.support.browser import NEEDS_BROWSER
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.support.history import previous_release
 from tests.support.processes.cluster import (
     Process,
     ProcessCluster,
@@ -123,7 +124,11 @@ async def test_only_the_poison_job_fails(browser: Chrome, tmp_path: Path) -> Non
     nodes = [Process(url, tmp_path / str(url.port), environment=old, flags=flags) for url in urls]
     producer, old_worker, worker = programs = [
         Program([sys.executable, '-m', post.__name__, role, port, *urls], environment=code)
-        for role, code in [('producer', old), ('old', old), ('worker', PRESENT)]
+        for role, code in [
+            ('producer', old),
+            ('old', code_of(previous_release())),
+            ('worker', PRESENT),
+        ]
     ]
     async with (
         await asyncio.start_server(server.handle, '127.0.0.1', port),
@@ -133,6 +138,7 @@ async def test_only_the_poison_job_fails(browser: Chrome, tmp_path: Path) -> Non
     ):
         mails = client.object(Post).mails
         assert await (await producer.start()).ended() == 0
+        await cluster.restart_all(code_of(previous_release()))
         await asyncio.gather(old_worker.start(), worker.start())
         await upgrade(cluster, server, old_worker)
 
