@@ -44,7 +44,7 @@ def assemble(
     *,
     tls: TLS | None,
     peer_token: Tokens,
-    insecure_text: str,
+    insecure_advice: str,
     bind: str | None = None,
     **receiver_options: Any,
 ) -> tuple[Sender, Node, Receiver]:
@@ -55,7 +55,7 @@ def assemble(
 
     make_node: returns the node with that URL and sender.
     tls, peer_token: both are used for outgoing and for incoming connections.
-    insecure_text: the advice in an `InsecureAddress`, which names the settings of the caller.
+    insecure_advice: the advice in an `InsecureAddress`, which names the settings of the caller.
     bind: `HOST:PORT` to listen on; None for the URL's host and port.
     receiver_options: further arguments of `Receiver`.
 
@@ -69,5 +69,5 @@ def assemble(
             node, host=host, port=port, ssl=tls, peer_token=peer_token, **receiver_options
         )
     except InsecureAddress as error:
-        raise make_refusal(error.danger, insecure_text) from None
+        raise make_refusal(error.danger, insecure_advice) from None
     return sender, node, receiver

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from consensual.raft.core.messages import MessageKind
-from consensual.raft.errors import ClusterForming, InvalidParameters, NotMember
+from consensual.raft.errors import ClusterForming, InvalidAddress, InvalidParameters, NotMember
 from consensual.raft.interfaces import SharesDirectory
 from consensual.storage import MemoryStorage
 from tests.support.cluster import (
@@ -330,13 +330,11 @@ async def test_node_must_be_one_of_its_peers() -> None:
         NodeCluster().make('a', peers=urls_of('bc'))
 
 
-@pytest.mark.parametrize(('path', 'warnings'), [('', 0), ('/', 0), ('/second', 1)])
-async def test_different_peers_with_one_host_and_port_get_a_warning(
-    caplog: pytest.LogCaptureFixture, path: str, warnings: int
-) -> None:
+async def test_different_peers_with_one_host_and_port_are_refused() -> None:
     (url,) = urls_of('a')
-    NodeCluster().make('a', peers=[url, f'{url}{path}'])
-    assert caplog.text.count('the same node') == warnings
+    NodeCluster().make('a', peers=[url, str(url), f'{url}/'])
+    with pytest.raises(InvalidAddress, match='the same node'):
+        NodeCluster().make('a', peers=[url, f'{url}/second'])
 
 
 async def test_solo_ends_the_founding() -> None:
