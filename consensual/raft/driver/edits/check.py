@@ -371,10 +371,10 @@ class EditCheck(Component):
         self._called &= watched
         self._contradicted_at = None
         self._must_poll = False
-        self._stop_check = None
         # Give no result before this is durable. After a kill, the previous version would otherwise
         # replay this version's commands unchecked.
         await self._store_durably(self._provenance)
+        self._stop_check = None  # only now: until it is a witness, the others count its stop
         if self._is_starting:
             self._is_starting = False
             self._prompt_leader()

@@ -117,6 +117,30 @@ def test_majority_of_clean_stops_suffices(version):
         assert totals([first, second]) == [1, 1]
 
 
+def test_stop_counts_until_its_voter_has_become_a_witness(version):
+    with running(version().Shop, 3, write_time=0.001) as simulation:
+        last = simulation.leader
+        killed, stopped = (node for node in simulation if node is not last)
+        killed.crash()
+        call(last, 'pay')
+        stop(stopped, last)
+        last.disk.write_time = 0.3
+        deploy(simulation, version(REFACTORED).Shop)
+        assert totals(simulation) == [1, 1, 1]
+
+
+def test_refusal_of_the_only_voter_with_a_digest_holds_for_all(version):
+    with running(version().Shop, 3) as simulation:
+        leader = simulation.leader
+        prevent_agreed_snapshots(simulation)
+        call(leader, 'pay')
+        simulation.isolate(leader)  # before the followers learn that the payment is committed
+        stop(*simulation)
+        simulation.heal()
+        deploy(simulation, version(DEARER).Shop)
+        assert totals(simulation) == [REFUSED] * 3
+
+
 def test_voters_wait_for_a_silent_one_whose_stop_could_confirm_them(version):
     with running(version().Shop, 3) as simulation:
         late = simulation.leader
@@ -201,6 +225,7 @@ def test_refused_version_is_not_activated(version):
     with running(old, 3) as simulation:
         call(simulation.leader, 'pay')
         deploy(simulation, version(DEARER).Shop, changes=['other'])
+        assert not any('other' in repr(node.disk.contents.entries) for node in simulation)
         deploy(simulation, old)
         assert totals(simulation) == [1, 1, 1]
 
