@@ -284,6 +284,41 @@ def test_class_that_needs_an_argument_of_its_function_is_refused(initial: int) -
         check_commands(Local, [('add', 1)])
 
 
+@dataclass
+class Till:
+    total: int = 0
+
+    @command
+    def add(self) -> None:
+        self.total = self.totl + 1  # type: ignore[attr-defined]
+
+    @command
+    def plan(self) -> None:
+        context().call_later(1, self.add)
+
+    @query
+    def read(self) -> int:
+        return self.totl  # type: ignore[attr-defined, no-any-return]
+
+    @command
+    def reject(self) -> None:
+        raise ValueError('too little')
+
+    @command(raises=TypeError)
+    def refuse(self) -> None:
+        raise TypeError('no coins')
+
+
+@pytest.mark.parametrize('name', ['add', 'plan', 'read'])
+def test_typo_fails_the_check(name: str) -> None:
+    with pytest.raises(AttributeError, match=r'(?s)totl.*declare the exception with raises='):
+        check_commands(Till, ['reject', name])
+
+
+def test_rejections_and_declared_exceptions_pass_the_check() -> None:
+    check_commands(Till, ['reject', 'refuse'])
+
+
 def test_wrong_calls_raise_at_once() -> None:
     with pytest.raises(AttributeError, match='sell'):
         check_commands(Shop, [('sell', 'tea')])
