@@ -46,14 +46,14 @@ EXPOSURE = (
     ),
     Mutant(
         'truststore_counts_as_mutual_tls',
-        Edit(RULE, ' and not trusts_the_system(verifier)', ''),
+        Edit(RULE, 'not trusts_the_system(verifier)', 'True'),
         "mutual TLS replaces the tokens only if it trusts none of the system's CAs",
         0,
         killed_by=(CERTIFICATE_TESTS, 'test_mutual_tls_of_truststore_does_not_replace_the_tokens'),
     ),
     Mutant(
         'issuer_is_found_by_name',
-        Edit('../tls/__init__.py', ' and len(keys) <= 1', ''),
+        Edit('../tls/__init__.py', 'len(keys) <= 1', 'True'),
         "a new CA does not hide the old one's expiry",
         0,
         killed_by=(
