@@ -111,7 +111,7 @@ def _needs_pressured_peers(state: State, leader: Leader, pressure: Pressure) -> 
     if len(others) == len(leader.peers):
         return False
     since = state.now - state.settings.election_timeout
-    replying = {peer.member for peer in others if peer.last_reply_at > since}
+    replying = {peer.member for peer in others if peer.liveness.last_reply_at > since}
     return not has_quorum(state.voter_groups, replying | {state.me})
 
 

@@ -59,7 +59,9 @@ def assign_read_indexes(state: State, leader: Leader) -> None:
             # The reader cannot apply the entries up to the read index before it knows that they are
             # committed. It must not have to wait for the next heartbeat to learn that.
             reader.awaited_commit = max(reader.awaited_commit, state.commit_index)
-            reader.needs_message |= reader.is_replica  # `request_confirmation` skips replicas
+            reader.needs_message |= (
+                reader.standing.is_replica
+            )  # `request_confirmation` skips replicas
         if reader is not None and _is_confirmed_by(state, reader.member, request):
             _reply(state, call, request, state.commit_index)
         else:
@@ -83,7 +85,7 @@ def request_confirmation(leader: Leader) -> None:
     if leader.unconfirmed_reads:
         number = leader.unconfirmed_reads[-1][0]  # the first message that confirms the latest read
         for progress in leader.peers.values():
-            if progress.is_replica:  # a replica does not count towards the quorum
+            if progress.standing.is_replica:  # a replica does not count towards the quorum
                 continue
             progress.needs_message = progress.needs_message or progress.last_sent_number < number
 

@@ -39,8 +39,8 @@ LIMITS = (
         'client_uses_any_cluster',
         Edit(
             LEADER_TRACKER,
-            '        if self.cluster and connection.cluster != self.cluster:',
-            '        if False:',
+            'if connection.cluster == self.cluster:',
+            'if True:',
         ),
         'a command does not go to a node that left the cluster of its client',
         0,

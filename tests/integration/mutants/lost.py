@@ -45,8 +45,8 @@ NOTICED = (
         'drops_slow_learners',
         Edit(
             LEARNERS,
-            '    if state.now - progress.last_reply_at >= limit:',
-            '    if progress.round is not None and state.now - progress.round.started_at >= 1:',
+            '    if state.now - progress.liveness.last_reply_at >= limit:',
+            '    if (it := progress.standing.round) and state.now - it.started_at >= 1:',
         ),
         'a learner that answers is not dropped (docs/design.md §4)',
         300,
@@ -137,8 +137,8 @@ LOST = (
         'promotes_before_they_caught_up',
         Edit(
             LEARNERS,
-            '    if state.now - progress.round.started_at < state.settings.election_timeout:',
-            '    if True:',
+            'if state.now - progress.standing.round.started_at < state.settings.election_timeout:',
+            'if True:',
         ),
         'learners are promoted when they have caught up (thesis §4.2.1)',
         0,
@@ -155,7 +155,7 @@ LOST = (
         'readmits_by_earlier_replies',
         Edit(
             LEARNERS,
-            '                state, leader, state.voter_groups, progress.replying_since\n',
+            '                state, leader, state.voter_groups, progress.standing.replying_since\n',
             '                state, leader, state.voter_groups\n',
         ),
         'a majority has replied since the member was lost (docs/design.md §4)',
@@ -166,7 +166,7 @@ LOST = (
         'asks_a_node_with_a_history_again_and_again',
         Edit(
             LEARNERS,
-            '            and incarnation not in known | {progress.rejected_incarnation}',
+            '            and incarnation not in known | {progress.standing.rejected_incarnation}',
             '            and incarnation not in known',
         ),
         'the log tells the operator only once to reset the node (docs/design.md §4)',
@@ -204,9 +204,9 @@ LOST = (
         'promotes_a_learner_whose_node_is_back_with_its_old_disk',
         Edit(
             LEARNERS,
-            '        if progress.last_reply_at > since and not '
+            '        if progress.liveness.last_reply_at > since and not '
             '_runs_with_old_data(leader, progress)',
-            '        if progress.last_reply_at > since',
+            '        if progress.liveness.last_reply_at > since',
         ),
         'a running voter is not replaced by a learner that no longer exists (docs/design.md §4)',
         0,

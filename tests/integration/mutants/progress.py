@@ -8,7 +8,7 @@ PROGRESS = (
         Edit(
             'core/snapshots.py',
             'in state.role.peers.values()',
-            'in state.role.peers.values() if progress.outgoing or not progress.is_replica',
+            'in state.role.peers.values() if progress.outgoing or not progress.standing.is_replica',
         ),
         'the leader keeps the entries that a slow replica needs after its snapshot',
         50,

@@ -282,9 +282,10 @@ def _is_recent(state: State, time: float) -> bool:
 
 def _advise_on_silence(state: State, leader: Leader, node_id: str) -> str:
     for peer in leader.peers.values():
-        is_running = peer.rejected_at > peer.failed_at and _is_recent(state, peer.rejected_at)
-        if peer.member.id == node_id and is_running and peer.rejection in _ADVICE_BY_REJECTION:
-            return _ADVICE_BY_REJECTION[peer.rejection]
+        known = peer.diagnosis
+        is_running = known.rejected_at > known.failed_at and _is_recent(state, known.rejected_at)
+        if peer.member.id == node_id and is_running and known.rejection in _ADVICE_BY_REJECTION:
+            return _ADVICE_BY_REJECTION[known.rejection]
     advice = 'Start it again. If it is permanently gone, add a new node, then detach the old one.'
     failure = find_failure(state, leader, node_id)
     return f'The last message failed: {failure}. {advice}' if failure else advice
@@ -298,7 +299,9 @@ def _check_majority(status: NodeStatus, state: State) -> Iterator[Problem]:
     # Count heartbeats, not seconds: no reply can arrive while this node's event loop is blocked.
     limit = SILENCE * settings.election_timeout / settings.heartbeat
     # Compare ids, because a voter that has lost its data replies as a learner with the same id.
-    heard = {it.member.id for it in state.role.peers.values() if it.missed_heartbeats <= limit}
+    heard = {
+        it.member.id for it in state.role.peers.values() if it.liveness.missed_heartbeats <= limit
+    }
     heard.add(state.id)
     silent = [url for url in sorted(status.voters, key=id_of) if id_of(url) not in heard]
     replying = len(voters) - len(silent)
@@ -330,8 +333,8 @@ def _check_voters_behind(state: State) -> Iterator[Problem]:
     timeout = state.settings.election_timeout
     limit = max(2 * SLOW_AFTER * timeout, MIN_TIME_BEHIND)
     for peer in state.role.peers.values():
-        is_replying = state.now - peer.silent_since <= SILENCE * timeout
-        is_behind = is_replying and peer.behind_for > limit
+        is_replying = state.now - peer.liveness.silent_since <= SILENCE * timeout
+        is_behind = is_replying and peer.liveness.behind_for > limit
         if is_behind and peer.member in state.configuration.all_voters:
             yield Problem(
                 'behind',
@@ -346,7 +349,7 @@ def _check_files(state: State) -> Iterator[Problem]:
     # store their data in files.
     if not isinstance(state.role, Leader) or state.protocol_version < STORAGE_REPORTS:
         return
-    has_files = {peer.member: peer.has_files for peer in state.role.peers.values()}
+    has_files = {peer.member: peer.diagnosis.has_files for peer in state.role.peers.values()}
     has_files[state.me] = state.settings.has_files
     voters = state.configuration.voters
     if not any(has_files[voter] for voter in voters):

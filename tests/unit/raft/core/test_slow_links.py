@@ -106,7 +106,7 @@ def test_peer_with_a_full_log_does_not_count_as_behind():
             core.reply(request, replace(acknowledge(request), pressure=Pressure.FULL))
         core.propose('x')
     peer = core.leader.peers['b1']
-    assert (peer.match_index, peer.behind_for) == (3, 0)
+    assert (peer.match_index, peer.liveness.behind_for) == (3, 0)
 
 
 def test_reads_are_confirmed_while_large_entries_travel():

@@ -226,7 +226,7 @@ def test_member_that_learns_of_its_removal_from_a_snapshot_detaches(removed, lea
     cluster[leader].detach(removed)
     cluster.settle()
     commit_and_compact(cluster, leader)
-    assert cluster[leader].leader.peers[f'{removed}1'].removed_at is not None
+    assert cluster[leader].leader.peers[f'{removed}1'].standing.removed_at is not None
     cluster.heal()
     cluster.run(2 * ELECTION_TIMEOUT)
     core = cluster[removed]

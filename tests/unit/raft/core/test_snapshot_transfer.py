@@ -176,7 +176,7 @@ def test_refusal_of_a_chunk_can_show_that_the_peer_lost_its_data():
     core = sending_leader()
     for chunk in core.drain(InstallSnapshot, 'c'):
         core.reply(chunk, Refused(Reason.INCARNATION, 'c2'))
-    assert core.leader.peers['c1'].replying_as == 'c2'
+    assert core.leader.peers['c1'].standing.replying_as == 'c2'
     assert any('c lost its data' in text for text in core.notices)
 
 

@@ -70,12 +70,12 @@ def test_reply_of_a_stalled_follower_confirms_neither_entries_nor_reads():
     """It only shows that the follower is alive (Figure 2, thesis §6.2, §6.4)."""
     core = leader_core([1])
     read = core.read()
-    before = core.leader.peers['b1'].last_reply_at
+    before = core.leader.peers['b1'].liveness.last_reply_at
     core.clock.now += HEARTBEAT / 2
     for request in core.drain(AppendEntries):
         core.reply(request, WriteInProgress(request.route.reply_route(), request.number))
     progress = core.leader.peers['b1']
-    assert progress.last_reply_at > before
+    assert progress.liveness.last_reply_at > before
     assert (progress.match_index, progress.last_acked_number, core.state.commit_index) == (0, 0, 0)
     assert read not in core.answers
 
