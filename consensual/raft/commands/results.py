@@ -22,8 +22,10 @@ def encode_result(result: Any) -> bytes:
     encoder writes NaN and infinity as null, and the keys 1 and '1' alike.
     """
     try:
+        if result.__class__ in _EXACT_TYPES:
+            return _encode(result)
         data = _encode(result)
-        if type(result) not in _EXACT_TYPES and (decoded := decode(data)) != result:
+        if (decoded := decode(data)) != result:
             _check_converted(msgspec.to_builtins(result, enc_hook=_convert), decoded)
     except (*_ERRORS, InvalidParameters) as error:
         raise ConsensualError(

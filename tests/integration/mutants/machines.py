@@ -201,6 +201,9 @@ MACHINES = (
             Edit(READS, '    if resized:', '    if False:'),
             'query_that_removes_an_item_fails',
         ),
+    ),
+    *_tested_in(
+        'raft/node/lifecycle/test_nested_turns.py',
         (
             'query_undoes_a_command',
             Edit(READS, ' and count_writes() == writes:', ':'),

@@ -126,23 +126,6 @@ async def test_condition_that_removes_an_item_fails() -> None:
         handler.when(handler.decode('{"player": "ann"}'))
 
 
-async def test_keys_stay_that_a_command_adds_during_a_query() -> None:
-    """A query that runs a nested event loop lets the node apply commands meanwhile."""
-
-    class Nesting(Game):
-        @query
-        def nest(self) -> None:
-            add_ann()
-
-    def add_ann() -> None:
-        handler = machine.processors['add']
-        handler(handler.decode('{"player": "ann"}'))
-
-    machine = started(game := Nesting())
-    machine.queries['nest']({})
-    assert game.scores == {'ann': 1}
-
-
 async def test_correct_reads_work() -> None:
     async with one_node(Club()) as cluster:
         game: Any = cluster.state.game
