@@ -14,6 +14,7 @@ changed their URLs: provided that the stored URLs still work, each member receiv
 requests.
 """
 
+from consensual.raft.core.configuration import show_url
 from consensual.raft.core.messages import Request
 from consensual.raft.core.routing import is_member
 from consensual.raft.core.state import State
@@ -51,6 +52,6 @@ def warn_if_unreached(state: State) -> None:
 def describe_other_url(state: State) -> str:
     """Return the warning text for a node that no member has reached at its stored URL."""
     return (
-        f'{state.id} is running at {state.address.url}, but the cluster has stored its URL as '
-        f'{state.me.url}, and no other member has reached it there.'
+        f'{state.id} is running at {show_url(state.address.url)}, but the cluster has stored its '
+        f'URL as {show_url(state.me.url)}, and no other member has reached it there.'
     )

@@ -17,6 +17,11 @@ REPLICA_LIMIT = 64
 """Maximum number of replicas in a cluster. The leader sends every entry to each of them."""
 
 
+def show_url(url: str) -> str:
+    """Return a URL as messages spell it: without the path '/', which stored addresses have."""
+    return url.removesuffix('/') if url.count('/') == 3 else url
+
+
 class Address(Struct, frozen=True, array_like=True, gc=False):
     """The id and the URL of a node."""
 

@@ -4,12 +4,15 @@ A node's id is the host and port of its URL. Host names are never resolved.
 """
 
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from ipaddress import IPv6Address
+from typing import Any
 
 from yarl import URL
 
 from consensual.raft.core.configuration import Address
+from consensual.raft.core.configuration import show_url as show_url  # noqa: PLC0414 - export
 from consensual.raft.errors import InvalidAddress, InvalidParameters
 from consensual.raft.guards.redaction import hide_credentials
 
@@ -83,13 +86,35 @@ def address_of(url: AnyURL) -> Address:
 
 
 def url_of(address: str, own: URL) -> URL:
-    """Return the URL of a peer for the Sender, in the form of this node's own URL.
+    """Return the URL of a member in the form of this node's own URL.
 
     A member's address always has a path, as in http://a:1/. That equals http://a:1 as a URL, but
-    not as text, and transports use the text as a key. So keep the path '/' only if `own` has it.
+    not as text, which transports and scripts use as a key. So the path is '/' only if `own` has it.
     """
     url = URL(address)
-    return url.with_path('') if url.path == '/' and not str(own).endswith('/') else url
+    if url.path != '/':
+        return url
+    return url.with_path('/' if str(own).endswith('/') else '')
+
+
+_URL_FIELDS = frozenset(
+    {'url', 'leader', 'voters', 'learners', 'replicas', 'agreeing', 'differing'}
+)
+
+
+def respell_urls(value: Any, spell: Callable[[str], str], field: str = '') -> Any:
+    """Return a status, metrics or a verification, as JSON types, with `spell` applied to its URLs.
+
+    Each node spells URLs like its own one, and release 0.23 mixes both forms.
+    """
+    if isinstance(value, dict):
+        return {name: respell_urls(item, spell, name) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return type(value)(respell_urls(item, spell, field) for item in value)
+    if isinstance(value, str) and field in _URL_FIELDS:
+        with suppress(ValueError):  # what another node has sent need not be a URL
+            return spell(value)
+    return value
 
 
 def peers_of(urls: Collection[AnyURL], me: Address, *, voter: bool = True) -> tuple[Address, ...]:

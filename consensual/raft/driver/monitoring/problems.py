@@ -15,7 +15,7 @@ from consensual._host.memory_plan import MemoryPlan
 from consensual._host.resources import measure_memory_use
 from consensual._protocol_versions import STORAGE_REPORTS
 from consensual.raft.core.addresses import OTHER_URL_ADVICE, describe_other_url
-from consensual.raft.core.configuration import Member
+from consensual.raft.core.configuration import Member, show_url
 from consensual.raft.core.departure import OTHER_CLUSTER_ADVICE, describe_other_cluster
 from consensual.raft.core.messages import Reason
 from consensual.raft.core.progress import SLOW_AFTER
@@ -361,7 +361,7 @@ def _check_files(state: State) -> Iterator[Problem]:
                 'files',
                 f'The voter {voter.id} keeps its data only in memory, so it loses its vote and its '
                 'data on every restart.',
-                f'Run: consensual demote {voter.url.removesuffix("/")}. Give it a data directory '
+                f'Run: consensual demote {show_url(voter.url)}. Give it a data directory '
                 'before you promote it.',
             )
 
@@ -390,7 +390,7 @@ def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:
                 describe_unlisted_voter(id_of(url), status.id),
                 'If it is in use, restart the members one by one with the new list of peers. It '
                 'counts towards the majority. Only if it is permanently gone, run: consensual '
-                f'detach {str(url).removesuffix("/")}',
+                f'detach {show_url(str(url))}',
             )
     for node_id in sorted(listed - {*map(id_of, status.voters + status.replicas)}):
         yield Problem(

@@ -289,7 +289,7 @@ async def test_wrong_address_in_the_list_is_reported() -> None:
         cluster.network.nodes[url_of('b').authority] = other
         await asyncio.sleep(5 * ELECTION_TIMEOUT)
         assert cluster['a'].status.obstacles == (
-            'the node at memory://b/ identifies itself as c, not b',
+            'the node at memory://b identifies itself as c, not b',
         )
 
 

@@ -30,7 +30,7 @@ async def test_node_does_not_start_with_the_data_of_another_node() -> None:
         assert text.startswith(
             f'{storage!r} holds the data of a, not of b: use a different storage'
         )
-        assert text.endswith(': python -m consensual storage readdress PATH memory://b/')
+        assert text.endswith(': python -m consensual storage readdress PATH memory://b')
         assert await other.solo() == text
         assert other.status.role == 'detached'
         assert storage.writes == writes, 'the storage was changed'
