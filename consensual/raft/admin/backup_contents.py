@@ -8,7 +8,7 @@ from msgspec import MsgspecError
 from msgspec.structs import replace
 
 from consensual.raft.commands.handlers import Outcome, describe
-from consensual.raft.core.effects import Stored
+from consensual.raft.core.effects import Snapshot, Stored
 from consensual.raft.core.sessions import Sessions
 from consensual.raft.core.snapshot_data import chunks_of
 from consensual.raft.core.versions import Program, extend, protocol_version_of
@@ -16,6 +16,11 @@ from consensual.raft.driver.apply import snapshot_codec
 from consensual.raft.errors import InvalidParameters, StorageCorrupted
 from consensual.raft.interfaces import StateMachine
 from consensual.raft.large_state.spool import DataReader
+
+
+def count_entries(snapshot: Snapshot) -> int:
+    """Return how many entries a snapshot covers. As in a status, each command of a batch counts."""
+    return snapshot.index + snapshot_codec.read_batched(snapshot.data)
 
 
 class BackupContents:
