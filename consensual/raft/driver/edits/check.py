@@ -345,16 +345,17 @@ class EditCheck(Component):
             raise _Unconfirmed(refusals.MISSED_STOP)
         if not self._replayed:
             return
+        no_witness = refusals.explain_no_witness(
+            has_stopped=self._stop_index > 0, stop_failure=self._previous.stop_failure
+        )
         if poll.has_refusal_of(self._code.source):
-            raise _Unconfirmed(refusals.REFUSED_BY_OTHER)
+            is_own_reason = self._has_applied_edit and not self._stop_index
+            raise _Unconfirmed(no_witness if is_own_reason else refusals.REFUSED_BY_OTHER)
         if self._is_new:
             if any(other.may_be_refused for other in poll.statuses):
                 raise TryAgain
         elif not poll.may_go_first(self._stop_index, has_edit=self._has_applied_edit):
-            reason = refusals.explain_no_witness(
-                has_stopped=self._stop_index > 0, stop_failure=self._previous.stop_failure
-            )
-            raise _Unconfirmed(reason)
+            raise _Unconfirmed(no_witness)
 
     @property
     def _edited(self) -> set[str]:

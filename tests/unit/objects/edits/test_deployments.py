@@ -175,11 +175,7 @@ def test_all_killed_voters_refuse_an_edit_until_the_previous_version_has_run(ver
         for _ in range(2):  # as a supervisor would
             deploy(simulation, new)
             assert totals(simulation) == [REFUSED] * 3
-        assert all(
-            'SIGTERM' in node.status.failure
-            for node in simulation
-            if 'voter is' in node.status.failure
-        )
+        assert all('SIGTERM' in node.status.failure for node in simulation)
         deploy(simulation, old)
         agree(simulation.leader)
         deploy(simulation, new)
