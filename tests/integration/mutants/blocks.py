@@ -89,7 +89,7 @@ BLOCKS = (
     ),
     _tested(
         'lost_job_fails_its_cleanup',
-        Edit(HOLDING, 'if each not in ignored and (', 'if ('),
+        Edit(HOLDING, 'if it not in ignored and (', 'if ('),
         'handler_checks_its_job_again_after_an_inner_block',
         LOCKS + 'test_check_held.py',
     ),

@@ -109,7 +109,7 @@ def test_signal_ends_the_call_and_releases_the_lock(place: str, error: type[Base
         with blocking_node() as cluster:
             blocker = cluster.lock('job')
             if place == 'waiting':
-                blocker.__enter__()
+                start_thread(blocker.__enter__).result(LIMIT)
                 signal.setitimer(signal.ITIMER_REAL, 0.5)
             with pytest.raises(error):
                 cluster.run_exclusively('job', job, every=LIMIT, ttl=10 * LIMIT)
