@@ -166,7 +166,7 @@ EDITED_SOURCES = (
         (
             'restarted_voter_vouches_for_a_result',
             Edit(WITNESSES, 'if since is not None:', 'if False:'),
-            'changed_result_with_the_same_source_is_a_problem_until_it_is_undone',
+            'voter_that_has_restarted_too_cannot_confirm_a_changed_result',
         ),
         (
             'wrong_state_records_its_results',
@@ -184,7 +184,7 @@ EDITED_SOURCES = (
         ),
         (
             'changed_result_is_no_edit',
-            Edit(CHECK, ' | self._with_changed_results', ''),
+            Edit(CHECK, '| self._with_changed_results', '| set()'),
             'changed_result_counts_as_an_edit_after_a_kill',
         ),
     ),

@@ -351,6 +351,17 @@ def test_changed_result_with_the_same_source_is_a_problem_until_it_is_undone(ver
         assert totals(simulation) == [6, 6, 6]
 
 
+def test_voter_that_has_restarted_too_cannot_confirm_a_changed_result(version):
+    """Its log lacks the checksums, so it does not notice that its state is equally wrong."""
+    shop = version(RETURNS_TOTAL)
+    with running(shop.Shop, 3) as simulation:
+        simulation['n3'].crash()
+        pay_and_record(simulation)
+        shop.RATE = 5
+        deploy(simulation, shop.Shop)
+        assert [problems(node) for node in simulation] == [['replay'], ['replay'], []]
+
+
 @pytest.mark.parametrize('size', [1, 3], ids=['clean stop', 'witness'])
 def test_changed_result_is_no_problem_if_a_digest_confirms_the_state(version, size):
     shop = version(
