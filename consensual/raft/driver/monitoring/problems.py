@@ -63,12 +63,14 @@ The old nodes cannot know that they were replaced, so the operator has to decide
 
 _ADVICE_BY_REJECTION: dict[str, str] = {
     Reason.CLUSTER: (
-        'It is running, but has left for another cluster. If that is intended, detach it. If not, '
+        'It is running, but has left for another cluster. If that is intended, detach it with '
+        '`consensual detach URL` or operations.detach_nodes(). If not, stop the callers, and '
         'see "Split brain" in the manual.'
     ),
     Reason.DETACHED: (
-        'It is running, but has left this cluster. If that is intended, detach it. If not, keep '
-        'the files of all nodes, and see "A node was restored from an old copy" in the manual.'
+        'It is running, but has left this cluster. If that is intended, detach it with '
+        '`consensual detach URL` or operations.detach_nodes(). If not, keep the files of all '
+        'nodes, and see "A node was restored from an old copy" in the manual.'
     ),
     Reason.INCARNATION: (
         'It is running, but has lost data. Keep it running: the leader will add it again, or log '
@@ -221,9 +223,10 @@ def _why_unavailable(status: NodeStatus, state: State | None) -> Problem | None:
         )
         if status.cluster_id is not None:
             advice += (
-                ' If its file comes from "storage readdress", do not erase anything: see "Start '
-                'from a file that is left" in the manual. If it left by itself, keep the files of '
-                'all nodes: see "A node was restored from an old copy".'
+                ' If its file comes from "storage readdress", do not erase anything, but run '
+                '`consensual solo`; see "Start from a file that is left" in the manual. If it left '
+                'by itself, keep the files of all nodes: see "A node was restored from an old '
+                'copy".'
             )
         return Problem('detached', f'{name} is not in a cluster.', advice)
     # Do not report a missing leader on a new learner, which does not know any voters yet.
@@ -396,10 +399,10 @@ def _check_peers(status: NodeStatus, settings: Settings) -> Iterator[Problem]:
         yield Problem(
             'peers',
             f'{node_id} is among the peers of {status.id}, but not a voter.',
-            'If it should be a voter, check its log, and see "Add a node" in the manual. If not, '
-            'remove it from the peers. Never start it with data from before `solo` or a restore, '
-            'because that can revive the old cluster. If it is running with another cluster id, '
-            'see "Split brain" in the manual.',
+            'If it should be a voter, start it empty, with itself and a member as its peers, and '
+            'check its log. If not, remove it from the peers. Never start it with data from before '
+            '`solo` or a restore, because that can revive the old cluster. If it is running with '
+            'another cluster id, see "Split brain" in the manual.',
         )
 
 

@@ -35,8 +35,8 @@ REPORT_TIME = 60.0
 """The node reports the problem `overload` for this many seconds after load caused a refusal."""
 
 HANG_ADVICE = (
-    'Later commands wait too. If it does not return, see "A command that kills or freezes the '
-    'nodes" in the manual.'
+    'Later commands wait too. If it does not return, check what it awaits, and see "A command that '
+    'kills or freezes the nodes" in the manual.'
 )
 """What to do about a handler that `Applier.explain_wait` has named."""
 

@@ -189,3 +189,46 @@ async def test_lookup_of_peers_that_lacks_a_new_voter_causes_a_warning(caplog) -
         await asyncio.sleep(65)
         (warning,) = warnings_in(caplog)
         assert warning.startswith('b is a voter, but not among the peers of a.')
+
+
+async def until_logged(text: str, caplog: pytest.LogCaptureFixture) -> None:
+    """Return just after the check that logs a text, so that the next check is 30 s away."""
+    async with asyncio.timeout(200):
+        while text not in caplog.text:  # noqa: ASYNC110 - in virtual time
+            await asyncio.sleep(0.1)
+
+
+async def test_solved_problem_is_not_ascribed_to_a_change_of_leader(caplog) -> None:
+    caplog.set_level(logging.INFO, 'consensual')
+    async with NodeCluster('abc', heartbeat=1) as cluster:
+        found = [RAIN]
+        cluster['a'].add_check(lambda: found)
+        await until_logged('It rains.', caplog)
+        found.clear()
+        await cluster['a'].operations.transfer_leadership()
+        await asyncio.sleep(65)
+    assert 'no longer a problem: It rains.' in caplog.messages
+
+
+async def test_leader_that_is_elected_again_gives_no_all_clear_for_a_dead_voter(caplog) -> None:
+    caplog.set_level(logging.INFO, 'consensual')
+    async with NodeCluster('abc', heartbeat=1) as cluster:
+        cluster.crash('c')
+        await until_logged('c is not responding', caplog)
+        await asyncio.sleep(15)
+        await cluster['a'].operations.transfer_leadership(cluster['b'].url)
+        await cluster['b'].operations.transfer_leadership(cluster['a'].url)
+        await asyncio.sleep(100)
+    assert 'no longer a problem: c is' not in caplog.text
+
+
+async def test_node_without_a_leader_gives_no_all_clear_for_its_peers(caplog) -> None:
+    caplog.set_level(logging.INFO, 'consensual')
+    async with NodeCluster('abc', heartbeat=1) as cluster:
+        cluster.crash('b')
+        await cluster.recover('b', peers=urls_of('ab')).start()
+        await until_logged('c is a voter, but not among the peers of b', caplog)
+        cluster.crash('a')
+        cluster.crash('c')
+        await asyncio.sleep(100)
+    assert 'no longer a problem: c is a voter' not in caplog.text
