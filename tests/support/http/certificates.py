@@ -2,6 +2,7 @@
 
 import ssl
 from functools import cache
+from pathlib import Path
 
 import trustme
 
@@ -16,6 +17,13 @@ def server_context() -> ssl.SSLContext:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     _authority().issue_cert('127.0.0.1').configure_cert(context)
     return context
+
+
+def write_server_certificate(folder: Path) -> Path:
+    """Write the key and the certificate of a server at 127.0.0.1 into one file; return its path."""
+    path = folder / 'server.pem'
+    _authority().issue_cert('127.0.0.1').private_key_and_cert_chain_pem.write_to_path(path)
+    return path
 
 
 def authority_certificate() -> bytes:

@@ -1,6 +1,7 @@
 """Serves the dashboard of nodes in this process, behind a stand-in for a proxy."""
 
 import asyncio
+import ssl
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -41,7 +42,11 @@ async def bad_gateway(*_: object) -> web.StreamResponse:
 
 @asynccontextmanager
 async def dashboard(
-    browser: Chrome, *names: str, token: str | None = None, machine: type[Any] = KeyValueStore
+    browser: Chrome,
+    *names: str,
+    token: str | None = None,
+    machine: type[Any] = KeyValueStore,
+    tls: ssl.SSLContext | None = None,
 ) -> AsyncIterator[tuple[list[Node], Proxy]]:
     """Open the page of the first node. The nodes talk in memory, so their names are only labels."""
     network: dict[URL, Any] = {}
@@ -57,10 +62,22 @@ async def dashboard(
             assert await nodes[0].attach_nodes(others) is None
         app = web.Application(middlewares=[proxy.handle])
         Rest(nodes[0], Access(client_token=token), accepts_peers=False).install(app)
-        server = await stack.enter_async_context(TestServer(app))
+        server = TestServer(app)
+        await server.start_server(ssl=tls)
+        stack.push_async_callback(server.close)
+        stack.callback(_abort_connections, server)
         stack.push_async_callback(asyncio.to_thread, browser.get, 'about:blank')
         await open_page(browser, server.make_url('/'))
         yield nodes, proxy
+
+
+def _abort_connections(server: TestServer) -> None:
+    """The browser does not answer the shutdown of an idle TLS connection, which would stay open."""
+    assert server.runner is not None
+    assert server.runner.server is not None
+    for connection in server.runner.server.connections:
+        if connection.transport is not None:
+            connection.transport.abort()
 
 
 async def evaluate(browser: Chrome, expression: str) -> Any:

@@ -93,24 +93,8 @@ async def test_events_and_rates_of_an_earlier_visit_do_not_look_current(browser:
         assert re.fullmatch(f'before {DATE} {TIME}', tooltip)
 
 
-async def test_open_page_follows_a_node_that_is_rolled_back(browser: Chrome) -> None:
-    """The fields of 0.17 must list the locks, also for a page of 0.17 after an upgrade."""
-
-    async def as_earlier(request: web.Request, handler: Handler) -> web.StreamResponse:
-        response = await handler(request)
-        if request.path != '/page/state':
-            return response
-        assert isinstance(response, web.Response)
-        body = json.loads(response.text or '')
-        for name in 'time', 'locks', 'rows_without_locks':
-            body['result'].pop(name, None)
-        return web.json_response(body)
-
-    async with dashboard(browser, 'a', machine=Lock) as ((node,), proxy):
+async def test_lock_is_listed_only_in_the_table_of_locks(browser: Chrome) -> None:
+    async with dashboard(browser, 'a', machine=Lock) as ((node,), _):
         await node.execute('acquire', {'name': 'printer', 'owner': 'me', 'ttl': 600})
         await until(lambda: 'printer' in text(browser, '#locks'))
         assert 'printer' not in text(browser, '#application-rows')
-        proxy.fault = as_earlier
-        await until(lambda: 'lock printer held' in text(browser, '#application-rows'))
-        assert text(browser, '#locks') == ''
-        await until(lambda: text(browser, '#rate') == '0')

@@ -22,20 +22,34 @@ http {{
     access_log off; client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .;
     uwsgi_temp_path .; scgi_temp_path .;
     upstream node {{ {servers} keepalive 4; }}
-    server {{ listen {address}; location / {{ {location} }} }}
+    server {{ listen {address}; {tls} location / {{ {location} }} }}
 }}
 """
 
 
 @asynccontextmanager
 async def proxy(
-    folder: Path, ports: list[int], location: str, protocol: str = ''
+    folder: Path,
+    ports: list[int],
+    location: str,
+    protocol: str = '',
+    *,
+    certificate: Path | None = None,
 ) -> AsyncIterator[URL]:
-    """Run nginx in front of ports, used in turn; yield its URL. It must log no error."""
+    """Run nginx in front of ports, used in turn; yield its URL. It must log no error.
+
+    certificate: a file with a key and its certificate, with which nginx terminates TLS.
+    """
     url, settings = free_url(), folder / 'nginx.conf'
     address = f'127.0.0.1:{url.port} {protocol}'
+    tls = ''
+    if certificate is not None:
+        address += ' ssl'
+        tls = f'ssl_certificate {certificate}; ssl_certificate_key {certificate};'
     servers = ' '.join(f'server 127.0.0.1:{port};' for port in ports)
-    text = SETTINGS.format(user=getuser(), servers=servers, address=address, location=location)
+    text = SETTINGS.format(
+        user=getuser(), servers=servers, address=address, tls=tls, location=location
+    )
     settings.write_text(text)
     nginx = Program([NGINX, '-p', folder, '-c', settings, '-e', 'stderr'])
 

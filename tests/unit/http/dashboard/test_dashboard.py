@@ -220,6 +220,16 @@ async def test_keys_and_values_arrive_as_text() -> None:
         assert values == {SCRIPT: f'"{SCRIPT}"', 'n': '12345678901234567890'}
 
 
+@pytest.mark.parametrize(('scheme', 'is_secure'), [('http', False), ('https', True)])
+async def test_cookie_is_secure_if_the_browser_uses_tls(scheme: str, is_secure: bool) -> None:
+    """A proxy may terminate TLS, so that the node gets plain HTTP."""
+    async with make_node() as node, served(node, access=Guarded()) as client:
+        headers = {**LOGIN, 'Origin': f'{scheme}://127.0.0.1:{client.port}'}
+        async with client.post('/page/session', headers=headers) as response:
+            (cookie,) = response.cookies.values()
+    assert bool(cookie['secure']) == is_secure
+
+
 async def test_keys_come_in_pages() -> None:
     async with make_node() as node, served(node) as client:
         assert await node.solo() is None
