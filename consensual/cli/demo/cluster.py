@@ -38,6 +38,7 @@ class ToyNode:
 
     disk: the node's data, which is kept while it is down.
     journal: the state machine. A restarted node fills a new one from its log.
+    status_at_kill: its status when it was last killed; None if it never was.
     """
 
     def __init__(self, name: str, network: Network, heartbeat: float) -> None:
@@ -45,6 +46,7 @@ class ToyNode:
         self.url = url_of(name)
         self.disk = MemoryStorage()
         self.journal = Journal()
+        self.status_at_kill: NodeStatus | None = None
         self._network = network
         self._heartbeat = heartbeat
         self._node: Node | None = None
@@ -87,6 +89,7 @@ class ToyNode:
         the node is already down.
         """
         node = self.node
+        self.status_at_kill = node.status
         self._node = None
         self._receiver.stop()
         self._sender.crash()

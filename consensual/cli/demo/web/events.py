@@ -5,12 +5,12 @@ Changes of a node's status become events, too: see `describe_changes`.
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from msgspec import Struct
 
 from consensual.cli.demo.network import name_of, names_of
-from consensual.raft import NodeStatus
+from consensual.raft import NodeStatus, errors
 
 EVENTS_KEPT = 200
 """Number of recent events that are kept, so that a page opened later can show them."""
@@ -50,6 +50,27 @@ class Events:
     def since(self, count: int) -> list[Event]:
         """Return the events after the first `count` events."""
         return [event for event in self._last if event.number > count]
+
+
+_FAILURES: Mapping[type[errors.ConsensualError], str] = {
+    errors.NoLeader: 'not done, because the node found no leader in time',
+    errors.NodeStopped: 'not done, because a node was killed',
+    errors.NotMember: 'not done, because the node is not a member',
+    errors.AlreadyMember: 'not done, because the node is already a member',
+    errors.NodeUnreachable: 'not done, because a node does not reply: heal or restart it',
+    errors.AttachFailed: 'not done, because the node did not catch up in time',
+    errors.MembershipChangeInProgress: 'not done, because another membership change is in progress',
+    errors.OutcomeUnknown: 'the outcome is unknown: it may still be committed, or never',
+}
+"""The page's words for errors. Their own messages advise on Python calls and shell commands."""
+
+
+def describe_failure(error: errors.ConsensualError) -> str:
+    """Return why a call has failed, for somebody who has only the buttons of the page."""
+    for kind in type(error).__mro__:
+        if kind in _FAILURES:
+            return _FAILURES[kind]
+    return str(error)
 
 
 def describe_changes(before: NodeStatus, after: NodeStatus) -> Iterator[str]:

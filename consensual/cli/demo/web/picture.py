@@ -48,13 +48,13 @@ def picture(controls: Controls) -> dict[str, Any]:
 
 def _node_picture(toy: ToyNode, latest: NodeStatus | None) -> dict[str, Any]:
     """Return one node's state for the page. `latest` is the status with the latest membership."""
-    status = toy.status
+    status = toy.status or toy.status_at_kill  # a node that is down keeps its last indexes
     stored = toy.disk.copy_after_crash().load()
     is_learner = latest is not None and toy.url in latest.learners
     is_voter = latest is not None and toy.url in latest.voters
     return {
         'name': toy.name,
-        'role': 'down' if status is None else status.role,
+        'role': 'down' if toy.status is None else toy.status.role,
         'membership': 'learner' if is_learner else 'voter' if is_voter else '',
         'commit_index': 0 if status is None else _entry_at(status.commit_index, status, stored),
         'applied_index': 0 if status is None else _entry_at(status.applied_index, status, stored),

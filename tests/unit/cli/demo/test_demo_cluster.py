@@ -97,6 +97,19 @@ async def test_detached_node_is_reset_and_can_be_attached_again() -> None:
         assert picture(controls)['nodes'][2]['membership'] == 'voter'
 
 
+async def test_killed_node_keeps_its_last_commit_index() -> None:
+    async with started_demo() as controls:
+        await order(controls, 'enqueue', text='kept')
+        await until(lambda: picture(controls)['calls'] == 0)
+        await order(controls, 'cut', node='S1')
+        await order(controls, 'enqueue', text='lost', node='S1')
+        await until(lambda: commands(controls, 'S1') == ['kept', 'lost'])
+        await order(controls, 'kill', node='S1')
+        node = picture(controls)['nodes'][0]
+        committed = [entry.text for entry in node['log'] if entry.index <= node['commit_index']]
+        assert (node['role'], [text for text in committed if text]) == ('down', ['"kept"'])
+
+
 async def test_number_of_nodes_and_of_calls_is_limited() -> None:
     async with started_demo(NODE_LIMIT - 1) as controls:
         await order(controls, 'attach')

@@ -1,21 +1,27 @@
 // The header, the buttons for all of the cluster, the sliders, and the events.
 
+import { isScrolledToEnd } from './words.js';
+
 const EVENTS_KEPT = 120;
 const PAUSE = 120; // milliseconds without movement of a slider before its value is sent
 
 const byId = (id) => document.getElementById(id);
 
 export class Controls {
-  // order: sends an order to the server.
+  // order: sends an order to the server, and returns whether it was accepted.
   constructor(order) {
     this.order = order;
     this.events = byId('events');
     this.picture = null;
     this.timer = null;
+    this.wasTyped = false; // whether the last command was typed, and not a default
     byId('enqueue').addEventListener('submit', (event) => {
       event.preventDefault();
-      order({ do: 'enqueue', text: byId('command').value.trim(), node: byId('through').value });
-      byId('command').value = '';
+      this.enqueue();
+    });
+    // The second half of a double click finds the field empty, and would enqueue a default command.
+    byId('do-enqueue').addEventListener('click', (event) => {
+      if (event.detail > 1 && this.wasTyped) event.preventDefault();
     });
     byId('cut-leader').addEventListener('click', () => {
       order({ do: 'cut', node: this.picture.leader });
@@ -23,6 +29,15 @@ export class Controls {
     byId('heal').addEventListener('click', () => order({ do: 'heal' }));
     byId('attach').addEventListener('click', () => order({ do: 'attach' }));
     for (const id of ['latency', 'loss']) byId(id).addEventListener('input', () => this.tune());
+  }
+
+  async enqueue() {
+    const field = byId('command');
+    const text = field.value.trim();
+    this.wasTyped = text !== '';
+    field.value = ''; // at once, because the user may be typing the next command before the response
+    const isAccepted = await this.order({ do: 'enqueue', text, node: byId('through').value });
+    if (!isAccepted && field.value === '') field.value = text;
   }
 
   tune() {
@@ -46,12 +61,12 @@ export class Controls {
   draw(picture) {
     this.picture = picture;
     const leader = picture.nodes.find((node) => node.name === picture.leader);
-    const members = picture.nodes.filter((node) => node.role !== 'down');
     const voters = picture.nodes.filter((node) => node.membership === 'voter').length;
     byId('leader').textContent = picture.leader ?? 'none';
-    byId('term').textContent = Math.max(0, ...members.map((node) => node.term));
-    byId('commit').textContent = Math.max(0, ...members.map((node) => node.commit_index));
-    byId('voters').textContent = picture.stable ? voters : `${voters}, in joint consensus`;
+    byId('term').textContent = Math.max(0, ...picture.nodes.map((node) => node.term));
+    byId('commit').textContent = Math.max(0, ...picture.nodes.map((node) => node.commit_index));
+    const count = voters || '–'; // only a running member knows the voters
+    byId('voters').textContent = picture.stable ? count : `${count}, in joint consensus`;
     byId('cut-leader').disabled = leader === undefined || leader.is_cut_off;
     byId('heal').disabled = !picture.nodes.some((node) => node.is_cut_off);
     byId('attach').disabled = !picture.has_room;
@@ -65,12 +80,13 @@ export class Controls {
 
   drawChoice(nodes) {
     const choice = byId('through');
+    while (choice.options.length - 1 > nodes.length) choice.lastElementChild.remove(); // a new demo has fewer
     for (const { name } of nodes.slice(choice.options.length - 1)) choice.add(new Option(name));
   }
 
   // seconds: since the start of the demo; null for events of this page only.
   tell(seconds, text, isBad) {
-    const atEnd = this.events.scrollHeight - this.events.scrollTop - this.events.clientHeight < 40;
+    const atEnd = isScrolledToEnd(this.events);
     const item = document.createElement('li');
     const time = document.createElement('time');
     const words = document.createElement('span');

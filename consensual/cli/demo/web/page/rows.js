@@ -3,6 +3,8 @@
 import { clean, roleOf, setText, termClass } from './words.js';
 
 const CELL = 33; // pixels from one cell to the next
+const CELL_LETTERS = 4; // letters that fit into a cell
+const WIDE = /[\p{Extended_Pictographic}\p{Regional_Indicator}\u2e80-\ud7ff]/u; // emoji and East Asian scripts
 const SIGNS = { 'no-op': '∅', session: '§', configuration: 'C', check: '✓' };
 
 export class Rows {
@@ -22,6 +24,11 @@ export class Rows {
     const room = Math.max(1, Math.floor((this.ruler.clientWidth + 3) / CELL));
     const first = Math.max(1, last - room + 1);
     this.drawRuler(first, room);
+    for (const [name, row] of this.rows) {
+      if (picture.nodes.some((node) => node.name === name)) continue;
+      row.element.remove(); // the demo was restarted with fewer nodes
+      this.rows.delete(name);
+    }
     for (const node of picture.nodes) {
       if (!this.rows.has(node.name)) {
         this.rows.set(node.name, new Row(node.name, this.order));
@@ -85,12 +92,11 @@ class Row {
   }
 
   drawLog(node, first, room) {
-    const committed = this.isDown() ? Infinity : node.commit_index; // unknown for a node that is down
     const entries = new Map(node.log.map((entry) => [entry[0], entry]));
     while (this.log.childElementCount > room) this.log.lastElementChild.remove();
     while (this.log.childElementCount < room) add(this.log, 'span', 'cell none');
     [...this.log.children].forEach((cell, position) => {
-      drawCell(cell, entries.get(first + position), committed);
+      drawCell(cell, entries.get(first + position), node.commit_index);
     });
     const count = node.log.at(-1)?.[0] ?? 0;
     const text = `Log of ${node.name}: last index ${count}, commit index ${node.commit_index}`;
@@ -118,8 +124,20 @@ function drawCell(cell, entry, commitIndex) {
   if (cell.classList.contains('none')) classes.push('new');
   cell.className = classes.join(' ');
   cell.dataset.term = term;
-  cell.textContent = text.length > 4 ? `${text.slice(0, 3)}…` : text;
+  cell.textContent = shorten(text);
   cell.title = `${index}: ${isCommand ? text : kind}, term ${term}, ${isPending ? 'not committed' : 'committed'}`;
+}
+
+// Cuts a text to the width of a cell, and never within a character.
+function shorten(text) {
+  let width = 0;
+  let start = '';
+  for (const { segment } of new Intl.Segmenter().segment(text)) {
+    width += WIDE.test(segment) ? 2 : 1;
+    if (width > CELL_LETTERS) return `${start}…`;
+    if (width < CELL_LETTERS) start += segment;
+  }
+  return text;
 }
 
 function add(parent, name, className) {

@@ -1,0 +1,134 @@
+"""The page of the demo stays true after mistakes, crashes and restarts."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+from aiohttp.test_utils import TestServer
+from selenium.webdriver import ActionChains, Chrome
+from selenium.webdriver.common.keys import Keys
+from yarl import URL
+
+from consensual.cli.demo.web.controls import Controls, Cut, Enqueue, Kill
+from consensual.cli.demo.web.server import application
+from tests.support.browser import NEEDS_BROWSER
+from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
+from tests.system.browser.dashboard_page import evaluate
+from tests.system.browser.demo_page import open_page, text, until
+
+pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]
+COMMANDS = 'all("#node-S1 .cell:not(.none, .internal)")'
+
+
+@asynccontextmanager
+async def served_demo(size: int, port: int = 0) -> AsyncIterator[tuple[Controls, URL]]:
+    """Serve a demo without latency. With its slow heartbeat, S1 stays the leader."""
+    controls, shutdown = Controls(size, heartbeat=30), asyncio.Event()
+    await controls.start()
+    controls.cluster.network.latency = 0.0
+    async with TestServer(application(controls, shutdown), port=port) as server:
+        try:
+            yield controls, server.make_url('/')
+        finally:
+            shutdown.set()
+            await controls.close()
+
+
+@asynccontextmanager
+async def demo(browser: Chrome) -> AsyncIterator[Controls]:
+    """Open the page of a demo with three nodes."""
+    async with served_demo(3) as (controls, url):
+        await open_page(browser, url)
+        await until(lambda: text(browser, '#leader') == 'S1')
+        yield controls
+        await asyncio.to_thread(browser.get, 'about:blank')
+
+
+async def type_command(browser: Chrome, *keys: str) -> None:
+    await asyncio.to_thread(browser.find_element('id', 'command').send_keys, *keys)
+
+
+async def until_applied(browser: Chrome, command: str) -> None:
+    await until(lambda: f'{command!r}: committed and applied' in text(browser, '#events'))
+
+
+async def test_killed_node_shows_only_its_committed_entries_as_committed(browser: Chrome) -> None:
+    async with demo(browser) as controls:
+        await controls.carry_out(Enqueue('kept'))
+        await until_applied(browser, 'kept')
+        await controls.carry_out(Cut('S1'))
+        await controls.carry_out(Enqueue('lost'))
+        await until(lambda: 'lost' in text(browser, '#node-S1 .log'))
+        await controls.carry_out(Kill('S1'))
+        await until(lambda: 'down' in text(browser, '#node-S1 .what'))
+        titles = await evaluate(browser, f'{COMMANDS}.map((it) => it.title)')
+        assert [title.rpartition(', ')[2] for title in titles] == ['committed', 'not committed']
+
+
+async def test_dead_cluster_keeps_its_figures_and_the_typed_command(browser: Chrome) -> None:
+    async with demo(browser) as controls:
+        await controls.carry_out(Enqueue('x'))
+        await until_applied(browser, 'x')
+        before = text(browser, '#term'), text(browser, '#commit')
+        for name in controls.cluster.nodes:
+            await controls.carry_out(Kill(name))
+        await until(lambda: text(browser, '#leader') == 'none')
+        assert (text(browser, '#term'), text(browser, '#commit')) == before
+        assert text(browser, '#voters') == '\N{EN DASH}'
+        await type_command(browser, 'mine', Keys.ENTER)
+        await until(lambda: 'there is no leader' in text(browser, '#events'))
+        assert await evaluate(browser, 'all("#command")[0].value') == 'mine'
+
+
+async def test_only_what_was_typed_is_enqueued(browser: Chrome) -> None:
+    """A double click adds no default command, and a text above the limit is not cut."""
+    async with demo(browser) as controls:
+        await type_command(browser, 'once')
+        button = browser.find_element('id', 'do-enqueue')
+        await asyncio.to_thread(ActionChains(browser).double_click(button).perform)
+        await until_applied(browser, 'once')
+        await type_command(browser, 'x' * 25, Keys.ENTER)
+        assert await evaluate(browser, 'all("#command:invalid").length') == 1
+        await type_command(browser, Keys.BACKSPACE, Keys.ENTER)
+        await until_applied(browser, 'x' * 24)
+        assert controls.cluster.nodes['S1'].journal.commands == ['once', 'x' * 24]
+
+
+async def test_log_cell_is_cut_between_characters(browser: Chrome) -> None:
+    astronaut = '\N{WOMAN}\N{ZERO WIDTH JOINER}\N{ROCKET}'
+    cells = {'ab\N{ROCKET}cd': 'ab…', astronaut * 3: f'{astronaut}…', 'four': 'four'}
+    async with demo(browser) as controls:
+        for command in cells:
+            await controls.carry_out(Enqueue(command))
+            await until_applied(browser, command)
+        shown = await evaluate(browser, f'{COMMANDS}.map((it) => it.textContent.toWellFormed())')
+        assert shown == list(cells.values())
+
+
+async def test_open_page_drops_the_nodes_of_an_earlier_demo(browser: Chrome) -> None:
+    async with served_demo(4) as (_, url):
+        await open_page(browser, url)
+        await until(lambda: text(browser, '#voters') == '4')
+    async with served_demo(3, url.port or 0):
+        await until(lambda: text(browser, '#voters') == '3')
+        for selector in '#rows .badge', '#through option + option':
+            names = await evaluate(browser, f'all("{selector}").map((it) => it.textContent)')
+            assert names == ['S1', 'S2', 'S3']
+        await asyncio.to_thread(browser.get, 'about:blank')
+
+
+async def test_sixth_tab_can_enqueue_and_the_first_catches_up(browser: Chrome) -> None:
+    """A browser opens at most six connections to one server."""
+    async with demo(browser):
+        first, url = browser.current_window_handle, browser.current_url
+        for _ in range(5):
+            browser.switch_to.new_window('tab')
+            await asyncio.to_thread(browser.get, url)
+        await type_command(browser, 'sixth', Keys.ENTER)
+        await until_applied(browser, 'sixth')
+        for tab in set(browser.window_handles) - {first}:
+            browser.switch_to.window(tab)
+            browser.close()
+        browser.switch_to.window(first)
+        await until_applied(browser, 'sixth')
