@@ -15,6 +15,7 @@ from tests.soak.cluster import Report, draw_plan, run_plan, with_lasting_faults,
 from tests.soak.deployment import run_deployment, run_store
 from tests.soak.pipelines import run_pipeline
 from tests.soak.plain_processors import run_plain_processors
+from tests.soak.stale_peers import run_stale_peers
 from tests.soak.timeouts import run_timeouts
 
 PROGRESS_INTERVAL = 5.0
@@ -116,6 +117,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         'retried without a reset',
     )
     scenario.add_argument(
+        '--peers',
+        action='store_const',
+        dest='scenario',
+        const='peers',
+        help='simulate nodes that join by their lists of peers instead; members are replaced and '
+        'lose their disks, while those lists go stale',
+    )
+    scenario.add_argument(
         '--timeouts',
         action='store_const',
         dest='scenario',
@@ -170,6 +179,8 @@ def _run_seed(
         return run_store(seed, seconds, trace)
     if scenario == 'joins':
         return run_plain_processors(seed, seconds, trace)
+    if scenario == 'peers':
+        return run_stale_peers(seed, seconds, trace)
     if scenario == 'timeouts':
         return run_timeouts(seed, seconds, trace)
     if scenario != 'clients':

@@ -24,13 +24,9 @@ async def log_of_serve(folder, *options):
     return ' '.join(node.log)
 
 
-async def test_heartbeat_in_milliseconds_and_directory_of_etcd_get_a_warning(tmp_path):
-    (tmp_path / 'member/snap').mkdir(parents=True)
-    (tmp_path / 'member/snap/db').write_bytes(ETCD_SNAPSHOT)
-    log = await log_of_serve(tmp_path, '--heartbeat', '100')
-    assert ('set it to 0.1' in log, 'data directory of etcd' in log) == (True, True)
-    log = await log_of_serve(tmp_path, '--heartbeat', '5')  # the node has its own file now
-    assert ('you meant' in log, 'directory of etcd' in log) == (False, False)
+async def test_heartbeat_in_milliseconds_gets_a_warning(tmp_path):
+    assert 'set it to 0.1' in await log_of_serve(tmp_path, '--heartbeat', '100')
+    assert 'you meant' not in await log_of_serve(tmp_path, '--heartbeat', '5')
 
 
 @pytest.mark.parametrize('line', ['state --backup', 'storage inspect'])

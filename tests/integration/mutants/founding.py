@@ -194,7 +194,7 @@ FOUNDED = (
     ),
     Mutant(
         'hides_a_stray_file_from_the_founder',
-        Edit('core/bootstrap.py', '    elif state.settings.peer_files:', '    elif False:'),
+        Edit('core/bootstrap.py', 'elif state.settings.peer_files or ', 'elif '),
         "no cluster forms beside a peer's data (docs/design.md §4)",
         0,
         killed_by=(

@@ -241,7 +241,7 @@ class History(MixedCluster):
                 return  # it would stop at a command that it lacks
             self._erase(*NAMES.replace(name, ''))
             expected = node.life.numbers
-            call = node.life.call('solo', node.life.node.operations.solo())
+            call = node.life.call('solo', node.life.node.operations.solo(force=True))
         self._expect_cluster(name, call, expected)
 
     def _erase(self, *names: str) -> None:

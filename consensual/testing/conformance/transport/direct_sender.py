@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from consensual.raft.errors import ConsensualError, InvalidMessage
-from consensual.raft.interfaces import DirectSender, MessageKind
+from consensual.raft.interfaces import DirectSender, MessageKind, direct_sender_of
 from consensual.testing.conformance.transport.harness import (
     KIND,
     LARGEST_MESSAGE,
@@ -209,8 +209,8 @@ async def _direct_pair(
     The sender may also send to 'silent', and to 'missing', where no receiver is running. It may not
     send to 'unknown', although a receiver runs there. Skip the test if the sender lacks `post`.
     """
-    sender = await transport.sender('a', 'missing', 'silent')
-    if not isinstance(sender, DirectSender):
+    sender = direct_sender_of(await transport.sender('a', 'missing', 'silent'))
+    if sender is None:
         pytest.skip('the Sender does not implement the optional post method')
     await transport.running_receiver('unknown')
     _, fake_node = await transport.running_receiver('a', respond)

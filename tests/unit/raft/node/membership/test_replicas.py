@@ -270,7 +270,7 @@ async def test_replica_saves_the_data_by_solo() -> None:
         await add_replicas(cluster, 'r')
         await cluster['r'].execute('add', 1)
         cluster.crash('a')
-        await cluster.recover('r', voter=False).operations.solo()
+        await cluster.recover('r', voter=False).operations.solo(force=True)
         assert await cluster['r'].execute('add', 2) == 2
 
 

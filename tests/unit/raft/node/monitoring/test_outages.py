@@ -48,7 +48,7 @@ async def test_survivor_warns_against_starting_its_former_peers() -> None:
     async with NodeCluster() as cluster:
         cluster.crash('b')
         cluster.crash('c')
-        await cluster.recover('a', peers=urls_of('abc')).operations.solo()
+        await cluster.recover('a', peers=urls_of('abc')).operations.solo(force=True)
         assert 'Never start it with data from before `solo`' in said(cluster['a'], 'peers')
 
 

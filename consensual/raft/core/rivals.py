@@ -1,0 +1,55 @@
+"""Stops a restarted single node whose listed peers belong to another cluster (design §4).
+
+Example: a and b first ran alone, so each has a cluster of its own. Then both are restarted with the
+peers a and b. A node with data ignores its list, so both would accept writes, although their
+operator expects one cluster.
+
+A restarted node waits for an election timeout before it leads. During that time, the only member of
+a cluster queries its listed peers. It does not query them later: a node that starts by mistake must
+not be able to stop one that is serving. So a peer that is unreachable at the start is missed, until
+one of the two restarts.
+"""
+
+from consensual.raft.core.configuration import Address
+from consensual.raft.core.epochs import TERMS
+from consensual.raft.core.messages import Discover, DiscoverReply, Route
+from consensual.raft.core.state import State
+from consensual.raft.errors import StorageMismatch
+
+
+def find_strangers(state: State) -> list[Address]:
+    """Return the listed peers of an open cluster's only member, unless it has left them on purpose.
+
+    It has done so if they were detached, or if `solo` or a restore has started a new epoch.
+    """
+    is_alone = state.is_attached and state.configuration.members == (state.me,)
+    if not is_alone or not state.is_open or state.current_term >= TERMS:
+        return []
+    known = state.id, *state.latest_configuration.change.detached
+    return [peer for peer in state.settings.peers if peer.id not in known]
+
+
+def is_querying(state: State) -> bool:
+    """Return whether this node has strangers among its peers, and has not led since its start."""
+    return state.first_contact is None and bool(find_strangers(state))
+
+
+def query_strangers(state: State) -> None:
+    """Query the strangers for their clusters. Repeat it, because they may not be listening yet."""
+    state.discovery_deadline = state.now + state.settings.heartbeat
+    for peer in find_strangers(state):
+        route = Route(state.cluster_id, state.id, state.incarnation, peer.id, '')
+        state.durability.send_when_durable(Discover(route, ''))
+
+
+def handle_reply(state: State, reply: DiscoverReply) -> None:
+    """Raise `StorageMismatch` if a stranger is a voter in another cluster that has formed."""
+    peer = reply.route.sender
+    is_voter = reply.is_member and reply.is_founded and not reply.is_replica
+    is_stranger = any(address.id == peer for address in find_strangers(state))
+    if is_voter and is_stranger and reply.cluster_id != state.cluster_id:
+        raise StorageMismatch(
+            f'{state.id} has the data of a cluster of its own, but its peer {peer} is in another '
+            'cluster, and the two cannot be merged. To join that cluster, move the files of '
+            f'{state.id} aside. To stay apart, remove {peer} from the peers'
+        )

@@ -1,0 +1,81 @@
+"""Mutants of the rules against an accidental second cluster, and of the rule for fast paths."""
+
+from tests.integration.mutants.mutant import Edit, Mutant
+
+RULES = 'tests/unit/raft/node/membership/test_second_clusters.py'
+SERVER = 'tests/unit/cli/serve/test_empty_start.py'
+OVERRIDES = 'tests/unit/raft/node/test_overrides.py'
+
+
+def _mutant(name: str, edit: Edit, file: str, test: str) -> Mutant:
+    return Mutant(name, edit, test.replace('_', ' '), 0, killed_by=(file, f'test_{test}'))
+
+
+SECOND_CLUSTERS = (
+    _mutant(
+        'restarted_member_goes_solo',
+        Edit('driver/operations.py', 'if not force:', 'if False:'),
+        RULES,
+        'solo_is_refused_on_a_node_that_has_restarted_as_a_member',
+    ),
+    _mutant(
+        'unlisted_leader_takes_an_empty_node',
+        Edit('core/routing.py', 'and _awaits_other_cluster(state, route):', 'and False:'),
+        RULES,
+        'unlisted_leader_does_not_take_an_empty_node',
+    ),
+    _mutant(
+        'claimed_node_founds_a_cluster',
+        Edit('core/bootstrap.py', 'if leader := state.discovery.claimant:', "if leader := '':"),
+        RULES,
+        'no_cluster_forms_with_a_node_that_an_unlisted_leader_counts_on',
+    ),
+    _mutant(
+        'claimed_node_joins_a_bootstrap',
+        Edit('core/bootstrap.py', 'peer_files or state.discovery.claimant:', 'peer_files:'),
+        RULES,
+        'no_cluster_forms_with_a_node_that_an_unlisted_leader_counts_on',
+    ),
+    _mutant(
+        'single_node_ignores_its_rival',
+        Edit('core/raft.py', 'rivals.handle_reply(state, reply)', 'pass'),
+        RULES,
+        'single_node_stops_if_a_listed_peer_is_in_another_cluster',
+    ),
+    _mutant(
+        'survivor_stops_beside_a_former_peer',
+        Edit('core/rivals.py', ' or state.current_term >= TERMS:', ':'),
+        RULES,
+        'single_node_ignores_a_peer_that_it_has_left_on_purpose',
+    ),
+    _mutant(
+        'wiped_founder_creates_a_cluster',
+        Edit('../cli/serve/joining.py', 'if member:', 'if False:'),
+        SERVER,
+        'wiped_founder_creates_a_cluster_only_if_no_member_is_left',
+    ),
+    _mutant(
+        'fork_continues_the_cluster',
+        Edit('driver/lifecycle.py', 'self._refuse_fork()', 'pass'),
+        RULES,
+        'node_that_has_run_in_the_parent_does_not_start_in_a_fork',
+    ),
+    _mutant(
+        'override_of_send_is_skipped',
+        Edit('interfaces.py', "(sender, 'post', 'send')", "(sender, 'post')"),
+        OVERRIDES,
+        'override_of_send_is_called',
+    ),
+    _mutant(
+        'override_of_receive_is_skipped',
+        Edit('../http/peer/server.py', "'receive_directly', 'receive')", "'receive_directly')"),
+        OVERRIDES,
+        'override_of_receive_is_called',
+    ),
+    _mutant(
+        'converting_storage_is_bypassed',
+        Edit('interfaces.py', "'stage', 'load', 'load_streamed')", "'stage')"),
+        OVERRIDES,
+        'storage_that_may_convert_its_data_stages_nothing',
+    ),
+)
