@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from consensual import Table
 from consensual.collections import Barrier, Cron, Dict, Group, List, Queue, Schedule, Semaphore, Set
 from tests.support.objects.workers import one_node
 
@@ -35,6 +36,19 @@ async def test_cancelled_job_is_not_ready_and_a_subclass_keeps_its_own_sizes():
         await queue.put_many([*range(10)])
         await queue.cancel(5)
         assert shown(cluster) == {'jobs': 9, 'senders': 1, **vars(await queue.sizes())}
+
+
+async def test_failed_job_counts_among_the_jobs_and_has_its_age_in_minutes():
+    async with one_node(queue := Queue[int](max_attempts=1)) as cluster:
+        await queue.put_many([1, 2])
+        with pytest.raises(ZeroDivisionError):
+            async with queue.take() as number:
+                _ = number / 0
+        assert shown(cluster) == {'jobs': 2, 'ready': 1, 'delayed': 0, 'taken': 0, 'failed': 1}
+        await asyncio.sleep(125)
+        tables = {it.title: it for it in cluster.node.measure_parts() if isinstance(it, Table)}
+        [row] = tables['Failed jobs'].rows
+        assert row[tables['Failed jobs'].columns.index('failed')] == '2 min ago'
 
 
 async def test_semaphore_shows_permits():
