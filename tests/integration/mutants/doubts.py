@@ -147,7 +147,7 @@ DOUBTS = (
     ),
     _tested(
         'backup_counts_a_batch_as_one_entry',
-        Edit('../cli/backup.py', 'snapshot.index + read_batched(snapshot.data)', 'snapshot.index'),
+        Edit('../cli/backup.py', 'count_entries(snapshot)', 'snapshot.index'),
         'summary_counts_each_command_of_a_batch_as_the_status_does',
         'tests/unit/http/rest/test_backups.py',
     ),

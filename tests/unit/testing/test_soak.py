@@ -106,7 +106,7 @@ def test_violation_is_reported_with_commands_to_replay_and_repeat_it(
 def test_printed_command_repeats_the_run(capsys: Output, tmp_path: Path) -> None:
     main(['--from-seed', '4', '--seconds', '5', '--traces', str(tmp_path)])
     output = capsys.readouterr().out
-    arguments = output.splitlines()[-1].partition('consensual.testing ')[2].split()
+    arguments = output.splitlines()[-1].partition('tests.soak ')[2].split()
     assert main([*arguments, '--traces', str(tmp_path)]) == 1
     assert counts_in(capsys.readouterr().out) == counts_in(output)
 

@@ -149,7 +149,7 @@ class World:
             await self._persist(host.add)
         for host in self.hosts:
             await self._persist(lambda host=host: host.node.ensure_linearizable())
-            assert [it for it in host.items if it in self.acknowledged] == self.acknowledged
+            assert [it for it in host.machine.items if it in self.acknowledged] == self.acknowledged
 
     async def _persist(self, call):
         """Repeat a call, and replace the nodes that say that they have failed, but no others."""
@@ -164,11 +164,10 @@ class World:
 
 
 class Host:
-    """One node. This object is also its storage, its state machine and its observer."""
+    """One node. This object is also its storage and its observer."""
 
     def __init__(self, world, url, options):
         self.is_open = False
-        self.processors = {'add': self._append}
         self._world = world
         self._url = url
         self._options = options
@@ -177,11 +176,11 @@ class Host:
         self._make_node()
 
     def _make_node(self):
-        self.items = []
+        self.machine = Machine(self._world)
         self.node = Node.from_url(
             self._url,
             sender=Sender(self._world),
-            state_machine=self,
+            state_machine=self.machine,
             storage=self,
             random=self._random,
             **self._options,
@@ -227,7 +226,19 @@ class Host:
         self._disk.close()
         await self._world.reach_async('storage.close')
 
-    # The state machine.
+    # The observer.
+
+    def written(self, *_):
+        self._world.reach('observer')
+
+    election_begun = entries_committed = commands_applied = snapshot_taken = written
+
+
+class Machine:
+    def __init__(self, world):
+        self.items = []
+        self.processors = {'add': self._append}
+        self._world = world
 
     async def _append(self, item):
         self.items.append(item)
@@ -241,13 +252,6 @@ class Host:
 
     def reset(self):
         self.items = []
-
-    # The observer.
-
-    def written(self, *_):
-        self._world.reach('observer')
-
-    election_begun = entries_committed = commands_applied = snapshot_taken = written
 
 
 class Sender(communication.Sender):
