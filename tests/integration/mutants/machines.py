@@ -230,7 +230,7 @@ MACHINES = (
         'objects/codec/test_copying.py',
         (
             'snapshot_drops_a_cached_property',
-            Edit(COMPARISON, 'if any(_is_stale(each, name) for each in values):', 'if False:'),
+            Edit(COMPARISON, 'any(_is_stale(each, name) for each in values):', 'False:'),
             'cache_is_compared_with_a_fresh_result',
         ),
         (

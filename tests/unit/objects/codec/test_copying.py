@@ -18,6 +18,7 @@ from msgspec import Meta, Struct
 
 from consensual import command
 from consensual.objects.codec.capture import StateCopier
+from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.comparison import Comparison
 from consensual.objects.codec.rules import RULES
 from consensual.objects.machine import ObjectMachine
@@ -247,6 +248,17 @@ class Memo(dict):
     """A subclass says that its items need not be stored."""
 
 
+class Array:
+    def __eq__(self, other: object) -> bool:
+        raise ValueError('the truth value of an array is ambiguous')
+
+    __hash__ = object.__hash__
+
+
+def nested_counts() -> defaultdict[str, defaultdict[str, int]]:
+    return defaultdict(lambda: defaultdict(int))
+
+
 @pytest.mark.parametrize(
     ('compute', 'change', 'is_refused'),
     [
@@ -255,6 +267,13 @@ class Memo(dict):
         (lambda: [object()], lambda _: None, False),  # its items never equal fresh ones
         (lambda: [object()], list.clear, True),
         (Memo, lambda cache: cache.update(a=2), False),
+        (lambda: [Array()], lambda _: None, False),
+        (lambda: [Array()], list.clear, True),
+        (lambda: defaultdict(list, a=[1]), lambda cache: cache['b'], False),  # only a lookup
+        (lambda: defaultdict(list, a=[1]), lambda cache: cache['b'].append(2), True),
+        (lambda: defaultdict(list, a=[1]), lambda cache: cache['a'].clear(), True),
+        (nested_counts, lambda cache: cache['a']['b'], False),
+        (nested_counts, lambda cache: cache['a'].update(b=1), True),
     ],
 )
 def test_cache_is_compared_with_a_fresh_result(compute, change, is_refused) -> None:
@@ -266,6 +285,22 @@ def test_cache_is_compared_with_a_fresh_result(compute, change, is_refused) -> N
     change(state.cache)
     with pytest.raises(ValueError, match='holds data') if is_refused else nullcontext():
         machine.snapshot()
+
+
+def test_filled_cache_does_not_change_whether_a_command_can_encode_a_value() -> None:
+    """Otherwise a command that has set a timer with this value would fail in a replay."""
+
+    @dataclass
+    class Tour:
+        visitors: list[Visitor]
+
+        def __post_init__(self) -> None:
+            self.visitors = tuple(self.visitors)  # type: ignore[assignment]
+
+    tour = Tour([Visitor([1])])
+    tour.visitors[0].seen.add(1)
+    encoded = Copier(Tour, 'the tour').encode(tour, is_complete=True)
+    assert encoded == b'{"visitors":[{"items":[1]}]}'
 
 
 def compare(**values: Any) -> None:
