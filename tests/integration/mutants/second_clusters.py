@@ -55,6 +55,12 @@ SECOND_CLUSTERS = (
         'wiped_founder_creates_a_cluster_only_if_no_member_is_left',
     ),
     _mutant(
+        'first_put_gets_its_log_index',
+        Edit('../machines/kv/store.py', 'context.protocol_version >= COUNTED_PUTS', 'False'),
+        SERVER,
+        'put_during_the_wait_gets_the_first_revision',
+    ),
+    _mutant(
         'fork_continues_the_cluster',
         Edit('driver/lifecycle.py', 'self._refuse_fork()', 'pass'),
         RULES,

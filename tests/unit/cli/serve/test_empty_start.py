@@ -9,6 +9,7 @@ from consensual.cli import main
 from consensual.cli.config import Config, Secrets
 from consensual.cli.serve.joining import join_or_create_cluster
 from consensual.cli.serve.main import refuse_unread_data
+from consensual.machines import KeyValueStore
 from tests.support.cluster import NodeCluster, names_of
 from tests.support.marks import needs_virtual_time
 
@@ -73,3 +74,18 @@ async def test_wiped_founder_creates_a_cluster_only_if_no_member_is_left(
         # In a cluster of two, the other member has no majority with which to add it again.
         assert names_of(node.status.voters) == ('' if members == 'ab' else members)
         assert (node.status.cluster_id == old_id) == (members == 'abc')
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime(end=900, idle_timeout=2, noop_cycles=0)
+async def test_put_during_the_wait_gets_the_first_revision(tmp_path):
+    """It precedes the server's own commands, but its revision must not depend on that."""
+    async with NodeCluster('') as cluster:
+        node = cluster.make('a', state_machine=KeyValueStore())
+        await node.start()
+        config = Config(URL, tmp_path, solo=True)
+        joining = asyncio.create_task(join_or_create_cluster(node, config, Secrets(), None, None))
+        await asyncio.sleep(0.1)
+        assert await node.execute('put', {'key': 'a', 'value': 1}) == {'version': 2}
+        joining.cancel()
+        await asyncio.wait([joining])

@@ -11,6 +11,7 @@ from consensual.collections import Queue
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import Preparation
 from consensual.raft import Node
+from consensual.raft.driver.operations import listen_for_members
 from consensual.storage import MemoryStorage
 from tests.support.cluster import NodeCluster, urls_of
 from tests.support.http.serving import Client, ask, served
@@ -57,6 +58,17 @@ async def test_command_waits_for_the_preparation_once_there_is_a_leader() -> Non
         answer = await ask(client, 'POST', '/put?timeout=60', {'item': 1})
         assert answer[:3] == (200, None, 1)
         assert (await ask(client, 'POST', '/put?timeout=60', {'item': 2})).result == 2
+
+
+async def test_command_waits_for_a_cluster_that_is_about_to_be_created(
+    timeouts: list[float],
+) -> None:
+    async with NodeCluster('') as cluster, unprepared_queue(cluster) as client:
+        async with listen_for_members(cluster['a'].operations, 0):
+            waiting = asyncio.create_task(ask(client, 'POST', '/put?timeout=60', {'item': 1}))
+            await until(lambda: timeouts)
+            await cluster['a'].operations.solo()
+        assert (await waiting)[:3] == (200, None, 1)
 
 
 async def test_command_is_refused_if_the_preparation_outlasts_half_of_the_timeout(

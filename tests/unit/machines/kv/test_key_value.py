@@ -32,7 +32,7 @@ def test_key_value_store_is_a_state_machine() -> None:
 
 
 def test_put_returns_the_version_and_get_returns_value_and_version(store: DrivenMachine) -> None:
-    """A version is the log index of the command that wrote the value."""
+    """A version is the revision at which the value was written."""
     assert store.put(key='a', value='one') == {'version': 1}
     assert store.put(key='b', value='two') == {'version': 2}
     assert store.get(key='a') == {'value': 'one', 'version': 1}

@@ -40,6 +40,7 @@ async def test_separate_clusters_with_the_same_peers_are_logged(caplog) -> None:
     async with NodeCluster('', heartbeat=1) as cluster:
         for name in 'ab':
             await cluster.make(name, peers=urls_of(name)).execute('add', name)
+        cluster.network.cut_off('a')  # otherwise they would notice each other, and stop
         for name in 'ab':
             await cluster.recover(name, peers=urls_of('ab')).start()
         await asyncio.sleep(65)
