@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextlib import suppress
+from contextvars import ContextVar
 from functools import partial, wraps
 from unittest import mock
 
@@ -70,6 +71,24 @@ async def test_plain_function_runs_in_a_thread():
         assert await cluster.run_exclusively('a', lambda _: threading.get_ident()) != (
             threading.get_ident()
         )
+
+
+@pytest.mark.asyncio
+async def test_async_job_sees_the_context_variable_that_its_plain_decorator_sets():
+    tenant = ContextVar('tenant', default='nobody')
+
+    async def job(_):
+        check_held()
+        return tenant.get()
+
+    @wraps(job)
+    def decorated(token):
+        tenant.set('ann')
+        return job(token)
+
+    async with one_node() as cluster:
+        assert await cluster.run_exclusively('a', decorated) == 'ann'
+    assert tenant.get() == 'nobody'
 
 
 @pytest.mark.asyncio
