@@ -20,10 +20,14 @@ class PolledSteps(Generic[Result]):
 
     step: returns the next result. It must not refer to this object, or its task would keep an
         abandoned watch alive.
+    rewind: makes the watch forget the result of its latest step, which the caller never got.
     """
 
-    def __init__(self, step: Callable[[], Coroutine[Any, Any, Result]]) -> None:
+    def __init__(
+        self, step: Callable[[], Coroutine[Any, Any, Result]], rewind: Callable[[], None]
+    ) -> None:
         self._step = step
+        self._rewind = rewind
         self._is_polled = False
         self._task: Task[Result] | None = None
 
@@ -41,6 +45,10 @@ class PolledSteps(Generic[Result]):
             except CancelledError:
                 self._is_polled = True
                 raise
+        if self._task is not None and _has_result(self._task):
+            # The result has arrived between two polls, so a later one may have replaced it.
+            self._rewind()
+            self._task = None
         if self._task is None or self._task.cancelled():
             self._task = create_task(self._step())
             self._task.add_done_callback(_retrieve_error)
@@ -53,6 +61,10 @@ class PolledSteps(Generic[Result]):
         """Cancel the step that is still running, if any."""
         if self._task is not None and self._task.cancel():
             self._task = None
+
+
+def _has_result(task: 'Task[Any]') -> bool:
+    return task.done() and not task.cancelled() and task.exception() is None
 
 
 def _retrieve_error(task: 'Task[Any]') -> None:

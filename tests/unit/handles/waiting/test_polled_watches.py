@@ -60,6 +60,22 @@ def test_result_that_arrives_between_two_polls_is_yielded_once(simulation, watch
 
 
 @pytest.mark.parametrize('watch', [by_name, by_method])
+@pytest.mark.parametrize(('amount', 'expected'), [(1, [2]), (-1, [])])
+def test_result_that_is_outdated_by_the_next_poll_is_skipped(simulation, watch, amount, expected):
+    async def main():
+        results = watch(client)
+        await poll(results, 4)
+        await client.object(Counter).add(1)
+        await asyncio.sleep(1)
+        await client.object(Counter).add(amount)
+        await asyncio.sleep(1)
+        return await poll(results, 3)
+
+    client = simulation.client()
+    assert client.call(main()).result() == expected
+
+
+@pytest.mark.parametrize('watch', [by_name, by_method])
 def test_dropped_watch_leaves_no_task(simulation, watch):
     async def main():
         await client.object(Counter).get()
