@@ -183,6 +183,16 @@ async def test_node_that_starts_later_does_not_stop_a_serving_one():
         assert await a.execute('add', 3) == 3
 
 
+async def test_member_of_a_larger_cluster_ignores_a_peer_in_another_cluster():
+    async with NodeCluster('ac') as cluster:
+        await run_alone(cluster, 'b')
+        cluster.crash('c')
+        a = await restart(cluster, 'a', 'abc')
+        await asyncio.sleep(LONG)
+        await restart(cluster, 'c')
+        assert await a.execute('add', 1) == 1
+
+
 async def test_single_node_grows_if_its_listed_peers_are_empty():
     async with NodeCluster('') as cluster:
         await run_alone(cluster, 'a')
