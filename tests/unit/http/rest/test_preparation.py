@@ -11,7 +11,7 @@ from consensual.collections import Queue
 from consensual.objects.machine import ObjectMachine
 from consensual.objects.preparation import Preparation
 from consensual.raft import Node
-from consensual.raft.driver.operations import listen_for_members
+from consensual.raft.admin.founding import listen_for_members
 from consensual.storage import MemoryStorage
 from tests.support.cluster import NodeCluster, urls_of
 from tests.support.http.serving import Client, ask, served

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from consensual.raft import MessageKind
-from consensual.raft.driver.operations import listen_for_members
+from consensual.raft.admin.founding import listen_for_members
 from consensual.raft.errors import AlreadyMember, NotMember, StorageMismatch, WrongLoop
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
