@@ -326,9 +326,9 @@ async def test_learner_whose_cluster_is_gone_is_told_how_to_start_again():
         assert 'was dropped' in await cluster['a'].attach_nodes(urls_of('b'))
         await cluster['a'].operations.solo()
         cluster.network.heal()
-        with pytest.raises(AlreadyMember, match=r'solo\(\) and operations.leave\(\)'):
+        with pytest.raises(AlreadyMember, match=r'solo\(force=True\) and operations.leave'):
             await b.operations.reset()
-        await b.operations.solo()
+        await b.operations.solo(force=True)
         await b.operations.leave()
         await b.operations.reset(cleared=True)
         cluster.seen('b').clear()
