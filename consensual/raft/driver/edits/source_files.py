@@ -6,6 +6,7 @@ but not into the standard library or into other installed packages.
 """
 
 import ast
+import os
 import sys
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
@@ -54,7 +55,7 @@ class SourceFile:
         for directory in self._find_import_roots(parts, level):
             path = directory.joinpath(*parts)
             for candidate in path / '__init__.py', Path(f'{path}.py'):
-                if candidate.is_file():
+                if _is_file(candidate):
                     yield candidate
 
     def _find_import_roots(self, parts: list[str], level: int) -> list[Path]:
@@ -64,10 +65,15 @@ class SourceFile:
         if not parts or parts[0] in LIBRARIES:
             return []
         roots = [parent.parent for parent in parents if parent.name == parts[0]]
-        top = next((it for it in parents if not (it / '__init__.py').is_file()), parents[0])
+        top = next((it for it in parents if not _is_file(it / '__init__.py')), parents[0])
         if top.name not in ('site-packages', 'dist-packages'):
             roots.append(top)
         return roots
+
+
+def _is_file(path: Path) -> bool:
+    """Like `Path.is_file`, which before Python 3.14 raises for another user's directory."""
+    return os.path.isfile(path)  # noqa: PTH113
 
 
 def _parse(data: bytes) -> ast.Module:

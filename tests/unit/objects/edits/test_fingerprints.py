@@ -88,3 +88,12 @@ def test_fingerprints_are_those_of_the_imported_files(version):
         assert totals(simulation) == [1]
         deploy(simulation, importlib.reload(shop).Shop)
         assert totals(simulation) == ['ProgramOutdated']
+
+
+def test_path_that_cannot_be_examined_does_not_prevent_a_start(version):
+    """An import may be named like another user's directory. A long name fails even for root."""
+    guarded = f'try:\n    from {"x" * 300} import RATE\nexcept ImportError:\n    RATE = 1'
+    shop = version(('RATE = 1', guarded))
+    with running(shop.Shop, 1) as simulation:
+        call(simulation.leader, 'pay')
+        assert totals(simulation) == [1]
