@@ -21,6 +21,7 @@ PREFIX = '`kv range PREFIX` lists the keys with a prefix'
         ('kv list', 'kv', "unknown command 'list'; did you mean `range`?"),
         ('kv set a 1', 'kv', "unknown command 'set'; did you mean `put`?"),
         ('jobs --qu mails lsit', 'jobs', "unknown command 'lsit'; did you mean `list`?"),
+        ('jobs unpause', 'jobs', "unknown command 'unpause'; did you mean `resume`?"),
         ('status --jsno', 'status', f'{UNKNOWN} --jsno; did you mean `--json`?'),
         ('status --url secret', 'status', f'{UNKNOWN} --url; did you mean `--node`?'),
         ('kv get a --url=secret', 'kv get', f'{UNKNOWN} --url; did you mean `--node`?'),
