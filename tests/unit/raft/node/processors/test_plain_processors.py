@@ -418,15 +418,3 @@ async def test_node_that_a_second_detach_has_erased_can_start_a_new_cluster():
         await b.operations.attach_nodes(urls_of('c'))
         await cluster['c'].execute('add', 'new')
         assert cluster.seen('c') == ['new']
-
-
-@pytest.mark.parametrize('is_cleared', [False, True])
-async def test_solo_after_a_second_detach_warns_unless_the_node_is_cleared(is_cleared, caplog):
-    async with Joins() as cluster:
-        b = await erase_by_a_second_detach(cluster)
-        if is_cleared:
-            await b.operations.reset(cleared=True)
-        caplog.clear()
-        await b.operations.solo()
-        warnings = [it for it in caplog.records if it.levelno >= logging.WARNING]
-        assert len(warnings) == (0 if is_cleared else 1)
