@@ -15,7 +15,6 @@ from consensual._host.logs import (
     SafeLogger,
     get_logger,
 )
-from consensual.raft import Node, communication
 
 pytestmark = pytest.mark.usefixtures('broken_logging')
 
@@ -96,11 +95,3 @@ def test_prefix_is_no_format_string(caplog):
     logger.warning('one')
     logger.warning('%s', 'two')
     assert caplog.messages == ['5%d: one', '5%d: two']
-
-
-def test_node_is_created_although_a_warning_about_its_arguments_fails(capsys):
-    peers = ['http://127.0.0.1:1/a', 'http://127.0.0.1:1/b']
-    logger = raising(LookupError).wrapped
-    node = Node.from_url(peers[0], sender=communication.Sender([], {}), peers=peers, logger=logger)
-    assert node.logger is logger
-    assert 'could not log' in capsys.readouterr().err

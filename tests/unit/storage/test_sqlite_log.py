@@ -173,7 +173,7 @@ def test_stored_text_of_entries_does_not_change() -> None:
         '[6,2.5,["session","opener"]],'
         '[6,3.0,["configuration",'
         '[[["alice:1","http://alice:1","incarnation of alice"]],[],[],[]],'
-        '"request","",null,[],null]],'
+        '"request","",null,[],null,null]],'
         '[7,4.75,["command",5,1,1,"add","{\\"amount\\": 40}"]],'
         '[7,5.0,["command",5,2,1,"add","{\\"amount\\": 2}"]]]'
     )

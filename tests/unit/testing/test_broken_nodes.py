@@ -131,6 +131,7 @@ def test_wrong_outcome_of_a_call_is_found(
     monkeypatch.setattr(Node, 'execute', wrong)
     call = simulation['n1'].execute('add', 1)
     assert simulation.run_until(lambda: call.is_done)
+    assert (call.error is None) is (wrong is acknowledges_without_applying)
     assert broken_invariants(simulation) == {invariant}
 
 
