@@ -13,6 +13,7 @@ from fractions import Fraction
 from typing import Any
 from unittest.mock import Mock
 from uuid import UUID
+from weakref import proxy
 
 import pytest
 from msgspec import Struct
@@ -98,6 +99,8 @@ EQUAL: dict[str, Callable[[int], object]] = {
     'NaN': lambda _: float('nan'),
     'field without comparison': lambda number: Row(1, seen_by=number),
     'other object': lambda number: Mock(name=str(number)),
+    'mock of a dict': lambda _: Mock(spec=dict),
+    'dead proxy': lambda number: proxy(Row(number)),
 }
 
 
