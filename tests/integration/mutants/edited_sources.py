@@ -49,6 +49,16 @@ EDITED_SOURCES = (
             'processors_of_a_state_machine_are_covered',
         ),
         (
+            'same_files_are_parsed_again',
+            Edit(FINGERPRINTS, 'return request.stored', 'pass'),
+            'start_with_the_same_files_parses_nothing',
+        ),
+        (
+            'missing_file_is_no_input',
+            Edit(FILES, 'map(str, self._contents)', 'map(str, self._files)'),
+            'module_that_appears_is_an_edit',
+        ),
+        (
             'files_are_read_at_each_start',
             Edit(FINGERPRINTS, 'maxsize=64', 'maxsize=0'),
             'fingerprints_are_those_of_the_imported_files',

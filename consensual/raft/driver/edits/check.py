@@ -17,7 +17,7 @@ from consensual.raft.driver.apply.doubts import Doubt
 from consensual.raft.driver.checks.verification import Verifier
 from consensual.raft.driver.edits import refusals
 from consensual.raft.driver.edits.clean_stop import NoDigest, StopCheck, record_stop
-from consensual.raft.driver.edits.fingerprints import take_fingerprints
+from consensual.raft.driver.edits.fingerprints import Fingerprints, Inputs, take_fingerprints
 from consensual.raft.driver.edits.provenance import Provenance, Stop
 from consensual.raft.driver.edits.witnesses import Poll, TryAgain, Verdict, Witnesses
 from consensual.raft.driver.monitoring.reports import MemberReports
@@ -52,15 +52,14 @@ class EditCheck(Component):
     ) -> None:
         self._runtime = runtime
         self._applier = runtime.applier
-        self._code = take_fingerprints(runtime.applier, runtime.settings.program)
+        self._code = Fingerprints()  # set by `start`
         self._reports = reports
         self._commands = commands
         self._witnesses = Witnesses(runtime, reports, verifier)
         self._task: Task[None] | None = None
         self._is_stopped = False
-        self._begin(Provenance(self._code.source))
+        self._begin(Provenance())
         reports.describe_source = self._describe
-        self._applier.checksums.source = self._code.source
         self._applier.checksums.on_changed_results = self._handle_changed_results
 
     def _begin(self, previous: Provenance) -> None:
@@ -90,6 +89,9 @@ class EditCheck(Component):
         """Compare this node's source with its record. Call this before the first turn."""
         state = self._runtime.state
         previous = Provenance.decode(state.provenance if state.log.last_index else '')
+        stored = Fingerprints(previous.source, previous.commands, previous.inputs)
+        self._code = take_fingerprints(self._applier, self._runtime.settings.program, stored)
+        self._applier.checksums.source = self._code.source
         if self._code.source and self._code.source == os.environ.get(refusals.ACCEPT_VARIABLE):
             previous = Provenance(self._code.source, self._code.commands)
         self._begin(previous)
@@ -111,7 +113,8 @@ class EditCheck(Component):
         unconfirmed = {
             name: it for name, it in self._previous.commands.items() if name in self._watched
         }
-        return Provenance(self._code.source, self._code.commands | unconfirmed)
+        inputs = Inputs() if unconfirmed else self._code.inputs
+        return Provenance(self._code.source, self._code.commands | unconfirmed, inputs)
 
     def _store(self, provenance: Provenance) -> None:
         if self._code.source:

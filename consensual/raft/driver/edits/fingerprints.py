@@ -17,9 +17,10 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct
 
+from consensual._version import __version__
 from consensual.raft.core.versions import Program, changes_of
 from consensual.raft.driver.apply.applier import Applier
-from consensual.raft.driver.edits.source_files import LIBRARIES, Function, SourceFile
+from consensual.raft.driver.edits.source_files import LIBRARIES, Function, SourceFile, SourceTree
 
 
 class CommandCode(Struct, frozen=True, array_like=True):
@@ -32,6 +33,17 @@ class CommandCode(Struct, frozen=True, array_like=True):
     flags: tuple[str, ...] = ()
 
 
+class Inputs(Struct, frozen=True):
+    """All that fingerprints were computed from. While it is the same, no file need be parsed.
+
+    paths: where files were read or looked for.
+    hash: covers those files, where each command starts, the flags, Python and this library.
+    """
+
+    paths: list[str] = []
+    hash: str = ''
+
+
 class Fingerprints(Struct, frozen=True):
     """Identifies a version of the application.
 
@@ -42,6 +54,7 @@ class Fingerprints(Struct, frozen=True):
 
     source: str = ''
     commands: dict[str, CommandCode] = {}
+    inputs: Inputs = Inputs()
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +71,30 @@ class _Start:
     imported: object = field(compare=False)
 
 
-def take_fingerprints(applier: Applier, program: Program | None) -> Fingerprints:
-    """Return the fingerprints of a node's commands; empty ones if its state has no digest."""
+@dataclass(frozen=True, slots=True)
+class _Request:
+    """The key of the cache, with the fingerprints of the previous run, which may still be right."""
+
+    starts: tuple[tuple[str, frozenset[_Start]], ...]
+    flags: frozenset[str]
+    stored: Fingerprints = field(compare=False)
+
+    def describe_inputs(self, tree: SourceTree, paths: list[str]) -> Inputs:
+        """Return the inputs, with the present contents of those paths."""
+        starts = [
+            f'{name} {it.path} {it.qualified_name}' for name, own in self.starts for it in own
+        ]
+        settings = f'{sys.version_info[:2]} {__version__} {sorted(self.flags)}'
+        return Inputs(paths, _hash([*starts, settings, *tree.describe(paths)]))
+
+
+def take_fingerprints(
+    applier: Applier, program: Program | None, stored: Fingerprints
+) -> Fingerprints:
+    """Return the fingerprints of a node's commands; empty ones if its state has no digest.
+
+    stored: those of the node's previous run. They are returned if their inputs are unchanged.
+    """
     if not applier.machine.can_snapshot:
         return Fingerprints()
     code = {name: [it.function, it.when, it.unless] for name, it in applier.handlers.items()}
@@ -68,7 +103,7 @@ def take_fingerprints(applier: Applier, program: Program | None) -> Fingerprints
         (name, frozenset(start for value in values for start in _locate(value)))
         for name, values in code.items()
     )
-    return _take(tuple(each for each in starts if each[1]), changes_of(program))
+    return _take(_Request(tuple(each for each in starts if each[1]), changes_of(program), stored))
 
 
 def _locate(value: Any) -> Iterator[_Start]:
@@ -98,19 +133,26 @@ def _start_in(module: Mapping[str, Any], qualified_name: str) -> Iterator[_Start
 # A later start in this process must not read the files again: they may no longer be those that the
 # process has imported.
 @lru_cache(maxsize=64)
-def _take(starts: tuple[tuple[str, frozenset[_Start]], ...], flags: frozenset[str]) -> Fingerprints:
-    read, summarise = cache(SourceFile), cache(_summarise)
+def _take(request: _Request) -> Fingerprints:
+    inputs = request.stored.inputs
+    if inputs == request.describe_inputs(SourceTree(), inputs.paths):
+        return request.stored
+    tree, summarise = SourceTree(), cache(_summarise)
+    flags = request.flags
     commands = {}
     sources = set()
-    for name, own_starts in starts:
-        walk = _Walk(read, summarise)
+    for name, own_starts in request.starts:
+        walk = _Walk(tree.parse, summarise)
         walk.run(own_starts)
         commands[name] = CommandCode(_hash(walk.shapes), tuple(sorted(flags & walk.strings)))
         sources |= {file.digest for file in walk.files}
         sources |= {f'{name} {start.qualified_name}' for start in own_starts}
     if not commands:
         return Fingerprints()
-    return Fingerprints(_hash([*sources, str(sys.version_info[:2])]), commands)
+    source = _hash([*sources, str(sys.version_info[:2])])
+    if not all(path.isprintable() for path in tree.paths):  # JSON cannot hold a name's raw bytes
+        return Fingerprints(source, commands)
+    return Fingerprints(source, commands, request.describe_inputs(tree, tree.paths))
 
 
 class _Summary(NamedTuple):

@@ -2,7 +2,7 @@
 
 from msgspec import DecodeError, Struct, json
 
-from consensual.raft.driver.edits.fingerprints import CommandCode, Fingerprints
+from consensual.raft.driver.edits.fingerprints import CommandCode, Fingerprints, Inputs
 
 
 class Stop(Struct, frozen=True):
@@ -22,12 +22,14 @@ class Provenance(Struct, frozen=True, omit_defaults=True):
     source: see `Fingerprints`; '' if that is unknown.
     commands: the code with which each command was last confirmed. During a rolling deployment, an
         edited command keeps its previous code here until its first call has been compared.
+    inputs: what `source` and `commands` were computed from; empty while they are such a mixture.
     stop: None while the node is serving, and therefore after a kill.
     stop_failure: why the last clean stop could not record its state; otherwise ''.
     """
 
     source: str = ''
     commands: dict[str, CommandCode] = {}
+    inputs: Inputs = Inputs()
     stop: Stop | None = None
     stop_failure: str = ''
 

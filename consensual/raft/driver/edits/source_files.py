@@ -6,10 +6,9 @@ but not into the standard library or into other installed packages.
 """
 
 import ast
-import os
 import sys
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import blake2b
 from pathlib import Path
 
@@ -22,6 +21,40 @@ Definitions = Mapping[str, list[ast.stmt]]
 _INITIALISERS = '__init__', '__post_init__', 'reset'
 
 
+class SourceTree:
+    """Reads each path once, and remembers it, even if it has no file."""
+
+    def __init__(self) -> None:
+        self._contents: dict[Path, bytes | None] = {}
+        self._files: dict[Path, SourceFile] = {}
+
+    @property
+    def paths(self) -> list[str]:
+        """The paths that were read, sorted."""
+        return sorted(map(str, self._contents))
+
+    def read(self, path: Path) -> bytes | None:
+        """Return a file's bytes; None if it is missing, forbidden, or in a zip archive."""
+        if path not in self._contents:
+            try:
+                self._contents[path] = path.read_bytes()
+            except OSError:
+                self._contents[path] = None
+        return self._contents[path]
+
+    def describe(self, paths: Iterable[str]) -> Iterator[str]:
+        """Yield a text for each path, which changes if its file is edited, added or removed."""
+        for path in paths:
+            data = self.read(Path(path))
+            yield path if data is None else f'{path} {blake2b(data).hexdigest()}'
+
+    def parse(self, path: Path) -> 'SourceFile':
+        """Return the parsed file. It is the same object each time."""
+        if path not in self._files:
+            self._files[path] = SourceFile(path, self.read)
+        return self._files[path]
+
+
 class SourceFile:
     """A file of the application.
 
@@ -29,12 +62,11 @@ class SourceFile:
     tree: its syntax tree. It is empty if the file is compiled, or cannot be read.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, read: Callable[[Path], bytes | None]) -> None:
         self.path = path
-        try:
-            data = path.read_bytes()
-        except OSError:  # for example, a module in a zip archive
-            data = b''
+        self._read = read
+        self._imports: dict[tuple[str, int], list[Path]] = {}
+        data = read(path) or b''
         self.digest = blake2b(data).hexdigest()
         self.tree = _parse(data)
         self._definitions: dict[ast.AST, Definitions] = {}
@@ -49,13 +81,18 @@ class SourceFile:
             self._definitions[scope] = dict(found)
         return self._definitions[scope]
 
-    def resolve(self, module: str, level: int) -> Iterator[Path]:
-        """Yield the application's file for an import. `level` counts its leading dots."""
+    def resolve(self, module: str, level: int) -> list[Path]:
+        """Return the application's files for an import. `level` counts its leading dots."""
+        if (module, level) not in self._imports:
+            self._imports[module, level] = list(self._search(module, level))
+        return self._imports[module, level]
+
+    def _search(self, module: str, level: int) -> Iterator[Path]:
         parts = [part for part in module.split('.') if part]
         for directory in self._find_import_roots(parts, level):
             path = directory.joinpath(*parts)
             for candidate in path / '__init__.py', Path(f'{path}.py'):
-                if _is_file(candidate):
+                if self._read(candidate) is not None:
                     yield candidate
 
     def _find_import_roots(self, parts: list[str], level: int) -> list[Path]:
@@ -65,15 +102,10 @@ class SourceFile:
         if not parts or parts[0] in LIBRARIES:
             return []
         roots = [parent.parent for parent in parents if parent.name == parts[0]]
-        top = next((it for it in parents if not _is_file(it / '__init__.py')), parents[0])
+        top = next((it for it in parents if self._read(it / '__init__.py') is None), parents[0])
         if top.name not in ('site-packages', 'dist-packages'):
             roots.append(top)
         return roots
-
-
-def _is_file(path: Path) -> bool:
-    """Like `Path.is_file`, which before Python 3.14 raises for another user's directory."""
-    return os.path.isfile(path)  # noqa: PTH113
 
 
 def _parse(data: bytes) -> ast.Module:

@@ -1,7 +1,9 @@
 """Which edits count as an edit of a command. After a kill, nothing else decides."""
 
+import ast
 import importlib
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -75,6 +77,28 @@ def test_processors_of_a_state_machine_are_covered(version, action, edit, is_ref
         node.execute(action).result()
         deploy(simulation, version(edit).Machine)
         assert bool(node.status.failure) == is_refused
+
+
+def test_start_with_the_same_files_parses_nothing(version):
+    """A reload stands for a new process."""
+    shop = version()
+    with running(shop.Shop, 1) as simulation:
+        call(simulation.leader, 'pay')
+        importlib.reload(shop)
+        with mock.patch.object(ast, 'parse', wraps=ast.parse) as parse:
+            deploy(simulation, shop.Shop)
+        assert (totals(simulation), parse.call_count) == ([1], 0)
+
+
+def test_module_that_appears_is_an_edit(version):
+    optional = 'try:\n    from .local import RATE\nexcept ImportError:\n    pass\nRATES = '
+    shop = version(('RATES = ', optional))
+    with running(shop.Shop, 1) as simulation:
+        call(simulation.leader, 'pay')
+        Path(shop.__file__).with_name('local.py').write_text('RATE = 5')
+        importlib.invalidate_caches()
+        deploy(simulation, importlib.reload(shop).Shop)
+        assert totals(simulation) == ['ProgramOutdated']
 
 
 def test_fingerprints_are_those_of_the_imported_files(version):
