@@ -8,7 +8,7 @@ from typing import Any
 
 from consensual.cli.admin import confirm, print_json
 from consensual.cli.jobs.filters import Job, JobFilter
-from consensual.cli.jobs.listing import note, note_unknown_fields
+from consensual.cli.jobs.listing import note, note_unmet_matches
 from consensual.cli.jobs.queues import RemoteQueue, choose_queue
 from consensual.cli.rest_client import (
     DONE,
@@ -172,7 +172,7 @@ async def _find_ids(
         for state in states:
             async for page in queue.read(state, wanted, last_id=last_id):
                 numbers.update(job['id'] for job in page)
-    note_unknown_fields(wanted)
+    note_unmet_matches(wanted)
     return sorted(numbers)
 
 

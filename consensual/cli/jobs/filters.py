@@ -71,6 +71,7 @@ class JobFilter:
         self._matches = matches
         self._older_than = older_than
         self._found_fields = set[str]()
+        self._met_matches = set[Match]()  # those that at least one job has passed
 
     @property
     def has_conditions(self) -> bool:
@@ -88,13 +89,21 @@ class JobFilter:
             return []
         return [match.field for match in self._matches if match.field not in self._found_fields]
 
+    def find_unmatched_fields(self) -> list[str]:
+        """Return the fields that some examined jobs have, but never with the wanted value."""
+        unmet = [match for match in self._matches if match not in self._met_matches]
+        return [match.field for match in unmet if match.field in self._found_fields]
+
     def _accepts(self, job: Job) -> bool:
         is_accepted = self._is_old_enough(job)
         for match in self._matches:  # no early exit, so that each field is looked up
             value = match.find_value(job)
             if value is not _MISSING:
                 self._found_fields.add(match.field)
-            is_accepted = is_accepted and match.accepts(value)
+            if match.accepts(value):
+                self._met_matches.add(match)
+            else:
+                is_accepted = False
         return is_accepted
 
     def _is_old_enough(self, job: Job) -> bool:

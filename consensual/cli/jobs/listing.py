@@ -52,7 +52,7 @@ async def list_jobs(client: RestClient, options: argparse.Namespace) -> int:
         await _list_as_table(
             queue, states, wanted, options.after, options.limit or ROWS, is_wide=options.wide
         )
-    note_unknown_fields(wanted)
+    note_unmet_matches(wanted)
     return DONE
 
 
@@ -139,10 +139,15 @@ def show_reading(wanted: JobFilter) -> AbstractContextManager[None]:
     return progress(lambda: f'read {wanted.examined:,} jobs')
 
 
-def note_unknown_fields(wanted: JobFilter) -> None:
-    """Point out each field of --match that no job has, as that looks like a lack of matches."""
+def note_unmet_matches(wanted: JobFilter) -> None:
+    """Point out each --match that no job has passed, as its field or value may be mistyped."""
     for field in wanted.find_unknown_fields():
         note(f'none of the jobs has the field {field}: `consensual jobs show ID` prints an item')
+    for field in wanted.find_unmatched_fields():
+        note(
+            f'{field} matches in none of the jobs that were examined: --match compares the whole '
+            'value, without quotes, and * is any text'
+        )
 
 
 def note(text: str) -> None:

@@ -131,6 +131,17 @@ async def test_list_counts_only_matching_jobs_and_points_out_a_misspelt_field(se
 
 @in_a_loop
 @pytest.mark.more
+async def test_value_that_matches_no_job_is_pointed_out(serve):
+    async with serve(Queue[Hook]()) as (queue, jobs):
+        await fill(queue)
+        for action in 'list', 'retry':
+            text = await jobs(f'{action} --match item.tenant=acme --match error=50')
+            assert re.findall(r'(\S+) matches in none', text) == ['error']
+        assert 'matches in none' not in await jobs('list --match item.tennant=acme')
+
+
+@in_a_loop
+@pytest.mark.more
 @pytest.mark.parametrize(
     ('action', 'question', 'states'),
     [('drop', '2 of the 3', 'gfg ddd ddd frr'), ('cancel', '6 of the 9', 'fff gdg gdg frg')],
