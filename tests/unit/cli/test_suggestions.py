@@ -15,6 +15,7 @@ PREFIX = '`kv range PREFIX` lists the keys with a prefix'
         ('remove', '', "unknown command 'remove'; did you mean `detach`?"),  # not `demote`
         ('restore file', '', "unknown command 'restore'; did you mean `serve --restore`?"),
         ('get key', '', "unknown command 'get'; did you mean `kv get`?"),
+        ('queue pause', '', "unknown command 'queue'; did you mean `jobs`?"),
         ('version', '', "unknown command 'version'; did you mean `--version`?"),
         ('list', '', "unknown command 'list'"),
         ('help stauts', '', "unknown command 'stauts'; did you mean `status`?"),
@@ -25,6 +26,11 @@ PREFIX = '`kv range PREFIX` lists the keys with a prefix'
         ('status --jsno', 'status', f'{UNKNOWN} --jsno; did you mean `--json`?'),
         ('status --url secret', 'status', f'{UNKNOWN} --url; did you mean `--node`?'),
         ('kv get a --url=secret', 'kv get', f'{UNKNOWN} --url; did you mean `--node`?'),
+        (
+            'verify --operator-token-file file',
+            'verify',
+            f'{UNKNOWN} --operator-token-file; did you mean `--token-file`?',
+        ),
         ('kv get a/ --prefix', 'kv get', f'{UNKNOWN} --prefix; {PREFIX}'),
         ('kv del a/ --prefix', 'kv delete', f'{UNKNOWN} --prefix; {PREFIX}'),
         ('status --prefix', 'status', f'{UNKNOWN} --prefix'),
