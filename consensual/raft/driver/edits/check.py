@@ -40,6 +40,10 @@ class _Unconfirmed(Exception):
     """A digest contradicts this node's state, or there is none. The text is a clause."""
 
 
+class _NoWitness(_Unconfirmed):
+    """There is no digest, because no voter is serving and too few have stopped cleanly."""
+
+
 class EditCheck(Component):
     """Confirms that commands have had the same effect as with the source that first ran them."""
 
@@ -298,7 +302,7 @@ class EditCheck(Component):
         try:
             is_rolling = await self._judge(poll)
         except _Unconfirmed as reason:
-            objection = str(reason)
+            objection = reason
         else:
             await self._accept(self._watched - called if is_rolling else set())
             return
@@ -352,13 +356,14 @@ class EditCheck(Component):
             has_stopped=self._stop_index > 0, stop_failure=self._previous.stop_failure
         )
         if poll.has_refusal_of(self._code.source):
-            is_own_reason = self._has_applied_edit and not self._stop_index
-            raise _Unconfirmed(no_witness if is_own_reason else refusals.REFUSED_BY_OTHER)
+            if self._has_applied_edit and not self._stop_index:
+                raise _NoWitness(no_witness)
+            raise _Unconfirmed(refusals.REFUSED_BY_OTHER)
         if self._is_new:
             if any(other.may_be_refused for other in poll.statuses):
                 raise TryAgain
         elif not poll.may_go_first(self._stop_index, has_edit=self._has_applied_edit):
-            raise _Unconfirmed(no_witness)
+            raise _NoWitness(no_witness)
 
     @property
     def _edited(self) -> set[str]:
@@ -398,10 +403,13 @@ class EditCheck(Component):
         failures.report(past)
         failures.log_once(self._runtime.logger, self._runtime.state.id)
 
-    async def _refuse(self, reason: str, poll: Poll) -> NoReturn:
+    async def _refuse(self, reason: _Unconfirmed, poll: Poll) -> NoReturn:
         """Stop the node, in such a way that a restart with the same source is refused as well."""
         runtime = self._runtime
-        error = refusals.refuse(runtime.address, self._code.source, reason, self._edited)
+        is_from_kill = isinstance(reason, _NoWitness) and not self._previous.stop_failure
+        error = refusals.refuse(
+            runtime.address, self._code.source, str(reason), self._edited, is_from_kill=is_from_kill
+        )
         self._is_refused = True
         if self._is_new:
             await self._store_durably(self._provenance)

@@ -29,8 +29,13 @@ def explain_no_witness(*, has_stopped: bool, stop_failure: str) -> str:
     return f'nothing can confirm its replay: no voter is serving, and {cause}'
 
 
-def refuse(node: Address, source: str, reason: str, edited: Collection[str]) -> ProgramOutdated:
-    """Return the error that stops a node whose source is `source`."""
+def refuse(
+    node: Address, source: str, reason: str, edited: Collection[str], *, is_from_kill: bool
+) -> ProgramOutdated:
+    """Return the error that stops a node whose source is `source`.
+
+    is_from_kill: whether clean stops would have given it a digest.
+    """
     names = ', '.join(sorted({quote_action(name) for name in edited}))
     edit = f' The code of {names} has changed.' if names else ''
     snapshot = (
@@ -38,11 +43,16 @@ def refuse(node: Address, source: str, reason: str, edited: Collection[str]) -> 
         if node.url.startswith('http')
         else 'call'
     )
+    clean_stop = (
+        'it is enough to stop the previous version cleanly first. Or'
+        if is_from_kill
+        else 'you can instead'
+    )
     return ProgramOutdated(
         f'{node.id} cannot run this version: {reason}.{edit} No data was lost. Start the previous '
         'version again. Then put the edit behind a flag in `changes`; or stop the callers, '
         f'{snapshot} node.operations.take_agreed_snapshot(), and restart all nodes with this '
-        'version. If the edit does not change what a command does, you can instead start this '
+        f'version. If the edit does not change what a command does, {clean_stop} start this '
         f'version with the environment variable {ACCEPT_VARIABLE}={source}'
     )
 

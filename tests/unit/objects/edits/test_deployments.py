@@ -183,6 +183,19 @@ def test_all_killed_voters_refuse_an_edit_until_the_previous_version_has_run(ver
         assert totals(simulation) == [6, 6, 6]
 
 
+def test_clean_stop_of_the_previous_version_lets_a_harmless_edit_start(version):
+    old, new = version().Shop, version(REFACTORED).Shop
+    with running(old, 3) as simulation:
+        prevent_agreed_snapshots(simulation)
+        call(simulation.leader, 'pay')
+        deploy(simulation, new)
+        assert all('stop the previous version cleanly' in it.status.failure for it in simulation)
+        deploy(simulation, old)
+        stop(*simulation)
+        deploy(simulation, new)
+        assert totals(simulation) == [1, 1, 1]
+
+
 def test_replayed_timer_counts_as_its_command(version):
     old = version(('seconds, self.pay', "seconds, getattr(self, 'pay')"))
     new = version(('seconds, self.pay', "seconds, getattr(self, 'pay')"), DEARER)
