@@ -26,7 +26,7 @@ FIRST_NODE = 'http://127.0.0.1:17100'
 
 @dataclass
 class Post:
-    mails: Queue[str] = field(default_factory=Queue)
+    mails: Queue[dict[str, str]] = field(default_factory=Queue)
 
 
 def read_examples(page: str) -> str:
@@ -69,7 +69,7 @@ async def start_post(url: str, stack: AsyncExitStack) -> None:
     """Start a node whose queue has 17 failed jobs."""
     await stack.enter_async_context(Cluster(url, peers=[url], state=(post := Post()), data=None))
     for _ in range(17):
-        await post.mails.put('mail')
+        await post.mails.put({'tenant': 'acme'})
         await fail_next(post.mails)
 
 
@@ -82,6 +82,7 @@ EXAMPLES = {
     'attach': (start_store, 'attached'),
     'backup': (start_store, 'shop.backup'),
     'jobs': (start_post, 'no address'),
+    'jobs retry': (start_post, '17'),
 }
 """For each help, what starts the cluster that its examples expect, and a part of their output."""
 

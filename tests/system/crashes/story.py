@@ -135,17 +135,14 @@ class Story:
         self._wait_until(self._are_voters('n2', 'n3', 'n4'))
 
     def _reset(self, name: str) -> None:
-        """Reset a removed node, after it has stored that it was removed.
-
-        If a node is not a member, `detach` deletes its data.
-        """
+        """Reset a removed node, after it has stored that it was removed."""
         node = self.simulation[name]
         self.simulation.run(0.1)
 
         def is_empty() -> bool:
             return node.is_running and node.status.last_index == 0
 
-        self._wait_until(is_empty, SimulatedNode.detach, name)
+        self._wait_until(is_empty, SimulatedNode.reset, name)
 
     def _put(self, *names: str) -> None:
         """Submit a command to each of these nodes that is running, at the same time."""
