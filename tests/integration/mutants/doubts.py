@@ -18,6 +18,16 @@ def _tested(name: str, edit: Edit, test: str, file: str = DISPUTED) -> Mutant:
 
 DOUBTS = (
     _tested(
+        'leader_in_doubt_stays',
+        Edit('driver/run.py', 'self._doubt_detector.check()', 'pass'),
+        'leader_in_lasting_doubt_hands_over_only_to_a_sound_voter',
+    ),
+    _tested(
+        'successor_may_be_in_doubt',
+        Edit('driver/handover/doubted.py', ' and not report.keeps_log', ''),
+        'leader_in_lasting_doubt_hands_over_only_to_a_sound_voter',
+    ),
+    _tested(
         'failure_is_not_asked_about',
         Edit(DIVERGENCE, 'self._disputes.add(failure)', 'pass'),
         'node_is_in_doubt_unless_a_majority_shares_its_failure',

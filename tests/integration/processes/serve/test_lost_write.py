@@ -58,7 +58,7 @@ async def test_write_that_only_the_leader_has_lost_comes_back_on_all_nodes(tmp_p
         flag.touch()
         await cluster.client.ask_one(follower.url, 'POST', '/add', 'large')
         assert await leader.has_printed('but succeeded on')
-        async with Client([leader.url], timeout=60) as client:
+        async with Client([leader.url, follower.url], timeout=60) as client:
             async for outcome in client.execute_many(('add', word) for word in WORDS[1:]):
                 outcome.result()
         assert await leader.has_printed('may be missing a write')
