@@ -9,6 +9,7 @@ It has these scenarios:
   state, so all three serve real processes, too;
 - `pipelines`: queues at their quota;
 - `plain_processors`: interrupted joins of nodes whose commands nothing can undo;
+- `stale_peers`: wiped and replaced members whose lists of peers are out of date;
 - `timeouts`: faults that outlast the library's timeouts.
 
 Only this package patches constants of the library, so that short runs reach its limits.

@@ -28,7 +28,7 @@ async def test_client_uses_another_cluster_only_after_a_call_has_timed_out() -> 
         assert await client.execute('add', 1, timeout=60) == 1
         node = cluster.members[0].node
         # Leave the cluster, reset the node, and create a new cluster.
-        assert [await node.detach(), await node.detach(), await node.solo()] == [None] * 3
+        assert [await node.detach(), await node.reset(), await node.solo()] == [None] * 3
         async with Client(cluster.seeds) as other:
             for n in range(3):
                 assert await other.execute('add', [n]) == n + 1

@@ -250,7 +250,8 @@ def test_what_a_snapshot_would_lose_is_noticed(cls: Any, reason: str, count: int
         holder.values[-1] = holder.values[0]
     with pytest.raises(ValueError, match=reason):
         replica.capture()
-    ObjectMachine(holder)  # an application with such an initial state still starts
+    with pytest.raises(ValueError, match=reason):
+        ObjectMachine(holder)
     assert len(holder.values) == count
 
 

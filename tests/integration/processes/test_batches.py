@@ -121,8 +121,10 @@ async def test_commands_in_batches_are_applied_once_although_leaders_are_killed(
         await let_a_process_lead(node, processes)
         verification = await node.verify()
         assert len(verification.agreeing) == 3, verification
-        assert verification.index < submitted / 4, 'most commands were in batches'
-        print(f'{kills} kills, {submitted} commands in {verification.index} entries')  # noqa: T201
+        backup = await node.operations.back_up()
+        entries = backup.snapshot.index  # unlike a status, it counts a batch as one entry
+        assert entries < submitted / 4, 'most commands were in batches'
+        print(f'{kills} kills, {submitted} commands in {entries} entries')  # noqa: T201
     for backup in backups:
         state = await state_of(backup)
         assert state == load.state_after(state['count'])

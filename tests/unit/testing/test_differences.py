@@ -116,7 +116,7 @@ def test_hint_at_a_change_before_an_exception_shows_the_place() -> None:
         (node,) = simulation.start_cluster(1)
         node.call(node.machine.parcels.put_many([f'order {n}' for n in range(20)])).result()
         node.call(node.machine.stock.sell('tea')).result()
-    assert "from nothing at ['stock.']['counts']['tea'] to -1." in failure.value.__notes__[0]
+    assert "from nothing at ['stock.']['counts']['tea'] to -1." in failure.value.__notes__[1]
 
 
 class Counted:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from consensual._net.messages import STATUSES, status_of
+from consensual._net.messages import CALLED_NAME, STATUSES, status_of
 from consensual.http.rest.routes import Rest
 from consensual.raft import errors
 from tests.support.cluster import NodeCluster
@@ -40,7 +40,7 @@ async def test_page_lists_each_metric_and_each_route() -> None:
         routes.add(('GET', '/readyz'))  # `Receiver.start` adds it
         rows = re.findall(r'^\| `(GET|POST|DELETE) (/[a-z/{}]*)[?`]', PAGE, re.MULTILINE)
         documented = {
-            (method, path.replace('{action}', '{name}').replace('{query}', '{name}'))
+            (method, re.sub('{(action|query)}', f'{{{CALLED_NAME}}}', path))
             for method, path in rows
         }
         assert documented == {route for route in routes if not route[1].startswith('/page/')}

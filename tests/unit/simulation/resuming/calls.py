@@ -4,7 +4,7 @@ import asyncio
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
 from typing import Any
@@ -176,10 +176,21 @@ async def put_and_wait(at, _=None):
     await at.part.wait(await at.part.put(1, keep=3600))
 
 
+@dataclass(frozen=True)
+class SameJob:
+    """Equals every other one, so that two callers in one process may share a schedule's name."""
+
+    function: Callable = field(compare=False)
+
+    async def __call__(self, due):
+        await self.function(due)
+
+
 def run_schedule(at, body=nothing):
     retry = Retry(delay=0.1)  # a schedule has one run at a time, so the survivor needs that one
     return until_run(
-        lambda job: at.part.run(Schedule('job', '@yearly', job, retry=retry), ttl=at.ttl), body
+        lambda job: at.part.run(Schedule('job', '@yearly', SameJob(job), retry=retry), ttl=at.ttl),
+        body,
     )
 
 

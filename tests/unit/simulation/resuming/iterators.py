@@ -3,11 +3,11 @@
 import asyncio
 import math
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from consensual import with_timeout
+from consensual import NoLeader, with_timeout
 from consensual.collections import Counter
 
 
@@ -27,7 +27,7 @@ class Reader:
     async def read(self, items, convert=lambda item: item):
         """Return only if the iterator ends."""
         while True:
-            with suppress(TimeoutError):
+            with suppress(TimeoutError, NoLeader):  # an outage does not end the iterator
                 async with asyncio.timeout(draw_patience(self._random)):
                     async for item in items:
                         self.seen.append(convert(item))
@@ -56,8 +56,8 @@ async def read_counter(at, reader, timeout):
 
 async def read_key(at, reader):
     reader.expected.append(None)
-    results = at.handle.watch_query('get', {'key': at.name})
-    await reader.read(results, lambda item: item and item['value'])
+    async with aclosing(at.handle.watch_query('get', {'key': at.name})) as results:
+        await reader.read(results, lambda item: item and item['value'])
 
 
 async def read_changes(at, reader):
