@@ -233,7 +233,10 @@ def upgrade(cell):
             changes = [*cell.changes, 'fee']
             node.restart_with(cell.class_of(mistakes.Edited), changes=changes).result()
             simulation.run(2)
-            node.call(cell.account(node).add(1)).result()
+            call = node.call(cell.account(node).add(1))
+            assert simulation.run_until(lambda call=call: call.is_done)
+            simulation.check()  # first, because a node whose state differs gives no result
+            call.result()
 
 
 DIFFERS = 'is not deterministic'
