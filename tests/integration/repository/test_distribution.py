@@ -147,7 +147,7 @@ def test_links_in_the_package_description_are_absolute(built: Built) -> None:
     """Relative links do not work on PyPI."""
     links = re.findall(r'\]\(([^)]+)\)', str(built.metadata.get_payload()))
     assert [link for link in links if not link.startswith(('https://', '#'))] == []
-    assert '| quick start, run a `Node`' in str(built.metadata.get_payload())  # it was a link
+    assert '**Learn:** quick start, ' in str(built.metadata.get_payload())  # it was a link
 
 
 def test_package_works_without_extras(environment: Environment, tmp_path: Path) -> None:
