@@ -63,7 +63,7 @@ async def test_tokens_do_not_go_back_after_solo_on_a_node_that_was_behind() -> N
         await a.node.stop()
         await b.node.stop()
         await c.node.start()
-        assert await c.node.solo() is None
+        assert await c.node.solo(force=True) is None
         assert await next_token(c) > last
         assert c.node.status.last_index < last
 

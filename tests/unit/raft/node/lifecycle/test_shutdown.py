@@ -57,7 +57,7 @@ async def test_stop_completes_all_writes_first() -> None:
             await cluster[name].stop()
 
         await node.start()
-        assert await node.solo() is None
+        assert await node.solo(force=True) is None
         assert await node.execute('add', 'new') == 6
         assert await node.attach_nodes(urls_of('d')) is None
 
