@@ -28,6 +28,16 @@ DOUBTS = (
         'leader_in_lasting_doubt_hands_over_only_to_a_sound_voter',
     ),
     _tested(
+        'leader_in_doubt_leaves_a_backlog',
+        Edit('driver/handover/doubted.py', ' or runtime.applier.applied_index < index', ''),
+        'leader_in_doubt_hands_over_only_if_both_nodes_have_caught_up',
+    ),
+    _tested(
+        'successor_may_have_a_backlog',
+        Edit('driver/handover/doubted.py', 'if has_caught_up and ', 'if '),
+        'leader_in_doubt_hands_over_only_if_both_nodes_have_caught_up',
+    ),
+    _tested(
         'failure_is_not_asked_about',
         Edit(DIVERGENCE, 'self._disputes.add(failure)', 'pass'),
         'node_is_in_doubt_unless_a_majority_shares_its_failure',
