@@ -3,6 +3,7 @@
 from asyncio import current_task
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
+from functools import wraps
 from inspect import unwrap
 from typing import Any, NoReturn, TypeVar
 
@@ -77,4 +78,10 @@ class AsyncWithBlock(AbstractAsyncContextManager[T]):
                 f'an async {self._method}() can decorate only an `async def` without `yield`: use '
                 '`async with` inside the function, or a BlockingClient for a plain function'
             )
-        return self._block(function)
+
+        # From Python 3.15 on, `contextlib` awaits only a coroutine function inside the block.
+        @wraps(function)
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            return await function(*args, **kwargs)
+
+        return self._block(call)
