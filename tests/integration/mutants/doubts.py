@@ -24,7 +24,7 @@ DOUBTS = (
     ),
     _tested(
         'successor_may_be_in_doubt',
-        Edit('driver/handover/doubted.py', ' and not report.keeps_log', ''),
+        Edit('driver/handover/doubted.py', 'up and not report.keeps_log:', 'up:'),
         'leader_in_lasting_doubt_hands_over_only_to_a_sound_voter',
     ),
     _tested(

@@ -81,7 +81,7 @@ async def test_snapshot_of_another_state_machine_is_refused_without_a_traceback(
         await node.take_snapshot()
 
     machine = ObjectMachine(Queue())
-    async with Node.from_url('memory://a', state_machine=machine, storage=storage) as node:
-        with pytest.raises(InvariantViolated, match='as --state-machine'):
+    with pytest.raises(InvariantViolated, match='as --state-machine'):  # the start may raise it
+        async with Node.from_url('memory://a', state_machine=machine, storage=storage) as node:
             await node.ensure_linearizable()
     assert 'Traceback' not in caplog.text

@@ -61,7 +61,7 @@ async def test_write_that_only_the_leader_has_lost_comes_back_on_all_nodes(tmp_p
         async with Client([leader.url, follower.url], timeout=60) as client:
             async for outcome in client.execute_many(('add', word) for word in WORDS[1:]):
                 outcome.result()
-        assert await leader.has_printed('may be missing a write')
+        assert await leader.has_printed('is transferring leadership')
         await absent.start()
         assert await read_words(absent) == WORDS  # no snapshot of the leader has spread the loss
 

@@ -1,6 +1,7 @@
 """A watch of a query whose steps are cancelled again and again, as between keep-alives."""
 
 import asyncio
+import gc
 from contextlib import aclosing, suppress
 
 import pytest
@@ -81,7 +82,9 @@ def test_dropped_watch_leaves_no_task(simulation, watch):
         await client.object(Counter).get()
         before = asyncio.all_tasks()
         await poll(watch(client), 4)
-        await asyncio.sleep(1)
+        for _ in range(2):  # a watch has up to two layers, which tracebacks can keep in cycles
+            gc.collect()
+            await asyncio.sleep(1)
         return asyncio.all_tasks() - before
 
     client = simulation.client()
