@@ -29,7 +29,7 @@ DOUBTS = (
     ),
     _tested(
         'leader_in_doubt_leaves_a_backlog',
-        Edit('driver/handover/doubted.py', ' or runtime.applier.applied_index < index', ''),
+        Edit('driver/handover/doubted.py', ' or runtime.applier.applied_index < index:', ':'),
         'leader_in_doubt_hands_over_only_if_both_nodes_have_caught_up',
     ),
     _tested(
