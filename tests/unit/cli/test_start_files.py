@@ -7,10 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 import trustme
 
 from consensual.testing.free_ports import free_url
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.more,
@@ -30,6 +32,8 @@ def test_sigint_ends_a_command_that_waits_for_its_token(tmp_path: Path) -> None:
         ) as process,
         pipe.open('w'),
     ):  # returns when the command has opened the pipe
+        # Python misses a signal that arrives just before a system call begins to block.
+        asyncio.run(until(lambda: psutil.Process(process.pid).status() == psutil.STATUS_SLEEPING))
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 130
 
