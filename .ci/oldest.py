@@ -37,6 +37,7 @@ STEPS = {
         'tests/integration/objects/test_model_as_state.py',
         'tests/integration/objects/test_models.py',
         'tests/integration/objects/test_pydantic.py',
+        'tests/integration/objects/test_validated_json.py',
     ),
 }
 """The files that state the oldest versions, and the tests that use these packages."""

@@ -111,3 +111,12 @@ class Incomparable:
 
     def __eq__(self, other: object) -> bool:
         return self.x == other.x  # type: ignore[attr-defined,no-any-return]
+
+
+def probe(calls: list[Any]) -> Callable[[Any], None]:
+    """Return a processor that records its calls. Beside a `Ledger`, `calls.append` is refused."""
+
+    def record(parameters: Any) -> None:
+        calls.append(parameters)
+
+    return record

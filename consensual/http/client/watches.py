@@ -1,6 +1,8 @@
 """The watches of a client: calls that wait on a node for a change, and outlast a failover."""
 
 from asyncio import CancelledError
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 from consensual.http.client.calls import WINDOW, WatchInterrupted, check_name
 from consensual.http.client.dispatcher import Dispatcher
@@ -64,6 +66,33 @@ class ClientWatches:
         except CancelledError:
             self._dispatcher.cancel(call)
             raise
+        return result
+
+
+class KeyPolls:
+    """Sends the polls of one watch of keys, and ends the watch if its cluster is replaced.
+
+    A cluster that starts empty, or from the same backup again, gives the old revisions to other
+    changes. Its store cannot tell that a watcher's revision is foreign, and would skip changes.
+
+    `_cluster`: the id of the cluster that the watcher's revision belongs to; '' if not known yet.
+    """
+
+    def __init__(self, query: Callable[..., Awaitable[Any]], dispatcher: Dispatcher) -> None:
+        self._query = query
+        self._dispatcher = dispatcher
+        self._cluster = dispatcher.last_cluster
+
+    async def poll(self, name: str, parameters: dict[str, Any], *, timeout: float) -> Any:
+        """Return the result of the store's query `changes`, or an error as for a compaction."""
+        if not self._cluster:  # learn it now: another cluster may respond to a long poll
+            parameters = parameters | {'wait': 0}
+        result = await self._query(name, parameters, timeout=timeout)
+        cluster = self._dispatcher.last_cluster
+        if not self._cluster or parameters['since'] is None:
+            self._cluster = cluster
+        if cluster != self._cluster:
+            return {'error': 'replaced'}
         return result
 
 

@@ -63,7 +63,7 @@ def _encode_result(result: Mapping[str, Any]) -> Iterator[bytes]:
         pending += (b',' if position else b'') + encode(name) + b':'
         if name == 'records':
             for number, group in enumerate(in_groups(value)):
-                yield (b',' if number else pending + b'{') + memoryview(_encode_group(group))[1:-1]
+                yield (b',' if number else pending + b'{') + memoryview(encode(group))[1:-1]
             pending = b'}'
         elif name == 'responses' and value:
             for number, response in enumerate(value):
@@ -73,14 +73,3 @@ def _encode_result(result: Mapping[str, Any]) -> Iterator[bytes]:
         else:
             pending += encode(value)
     yield pending + b'}'
-
-
-def _encode_group(records: Mapping[str, str]) -> bytes:
-    # Encoding a non-ASCII str with msgspec caches its UTF-8 form for as long as the str lives. Pass
-    # a copy, so that the stored records do not grow.
-    return encode(
-        {
-            key: text if text.isascii() else text.encode('latin-1').decode('latin-1')
-            for key, text in records.items()
-        }
-    )

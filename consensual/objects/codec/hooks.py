@@ -36,7 +36,7 @@ from consensual.objects.codec.canonical import CONSTANTS, describe_state
 from consensual.objects.codec.fields import Field
 from consensual.objects.codec.forms import Misfit, decode, encode
 from consensual.objects.codec.inspection import attributes_of, field_names_of, set_field
-from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
+from consensual.objects.codec.rules import LEGACY, RULES, Rules
 
 Hook = Callable[[Any], object]
 
@@ -91,7 +91,7 @@ def text_of(field: Field, value: object, rules: Rules) -> bytes:
     form = field.form
     try:
         if not rules.is_legacy:
-            return encode(field.normalise(value, CURRENT))
+            return encode(field.normalise(value, RULES[9]))  # fixed, because replays depend on it
         if not form.is_native:
             return encode(form.write(value, LEGACY))
         text = encode(value)

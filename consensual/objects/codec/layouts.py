@@ -89,6 +89,8 @@ class LayoutReader:
     def _try_decoder(self, text: bytes, rules: Rules) -> Any:
         if not rules.has_marks:  # protocol versions 1 to 3 have further rules
             return UNSET
+        if self._form.has_validated_records and rules.purpose.is_validating:
+            return UNSET
         if self._form.has_decimals and may_have_nan(text):
             return UNSET
         try:

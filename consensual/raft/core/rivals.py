@@ -1,5 +1,6 @@
-"""Stops a restarted single node whose listed peers belong to another cluster (design §4).
+"""Two rules that keep a single node from serving beside the cluster that it belongs to (design §4).
 
+A single node that has restarted stops if its listed peers belong to another cluster.
 Example: a and b first ran alone, so each has a cluster of its own. Then both are restarted with the
 peers a and b. A node with data ignores its list, so both would accept writes, although their
 operator expects one cluster.
@@ -8,11 +9,17 @@ A restarted node waits for an election timeout before it leads. During that time
 a cluster queries its listed peers. It does not query them later: a node that starts by mistake must
 not be able to stop one that is serving. So a peer that is unreachable at the start is missed, until
 one of the two restarts.
+
+A single node refuses calls while another cluster has a majority, and counts an earlier node at its
+address as a member. Example: a loses its data, and calls `solo` as at its first start, while b and
+c are running. The node does not stop, so it serves again once b and c have detached the address.
 """
 
+from consensual.raft.core.bootstrap import send_discover
+from consensual.raft.core.claims import Claim
 from consensual.raft.core.configuration import Address
 from consensual.raft.core.epochs import TERMS
-from consensual.raft.core.messages import Discover, DiscoverReply, Route
+from consensual.raft.core.messages import DiscoverReply
 from consensual.raft.core.state import State
 from consensual.raft.errors import StorageMismatch
 
@@ -38,8 +45,7 @@ def query_strangers(state: State) -> None:
     """Query the strangers for their clusters. Repeat it, because they may not be listening yet."""
     state.discovery_deadline = state.now + state.settings.heartbeat
     for peer in find_strangers(state):
-        route = Route(state.cluster_id, state.id, state.incarnation, peer.id, '')
-        state.durability.send_when_durable(Discover(route, ''))
+        send_discover(state, peer.id)
 
 
 def handle_reply(state: State, reply: DiscoverReply) -> None:
@@ -53,3 +59,23 @@ def handle_reply(state: State, reply: DiscoverReply) -> None:
             'cluster, and the two cannot be merged. To join that cluster, move the files of '
             f'{state.id} aside. To stay apart, remove {peer} from the peers'
         )
+
+
+def find_split(state: State) -> Claim | None:
+    """Return the claim of another cluster that is running with a member at this address."""
+    claim = state.claim
+    if claim is None or not state.is_attached or not state.is_open:
+        return None
+    is_other = claim.route.cluster_id != state.cluster_id
+    is_running = claim.shows_split(state.now, state.settings.election_timeout)
+    return claim if is_other and is_running else None
+
+
+def is_second_cluster(state: State, claim: Claim) -> bool:
+    """Return whether this node is alone, and does not have the data of the member that is claimed.
+
+    A node with that data has left its cluster on purpose, for a recovery. The epoch would not tell
+    the two apart, because a program that calls `solo` at each start begins a new one each time.
+    """
+    is_alone = state.configuration.members == (state.me,)
+    return is_alone and claim.route.receiver_incarnation != state.incarnation

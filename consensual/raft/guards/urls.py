@@ -141,7 +141,7 @@ def peers_of(urls: Collection[AnyURL], me: Address, *, voter: bool = True) -> tu
 
 def ask_for_list(name: str, url: AnyURL) -> str:
     """Return the message for one URL, or several in one string, where a list is required."""
-    parts = re.split(r',\s*(?=\w+://)', str(url))
+    parts = re.split(r'[,\s]+(?=\w+://)', str(url))
     return f'invalid {name}: pass a list of URLs, as in {[hide_credentials(it) for it in parts]}'
 
 

@@ -47,5 +47,6 @@ async def test_attach_without_the_state_machine_names_that_option(options, tmp_p
         killed_at_the_end(node := Program([sys.executable, '-m', 'consensual', *words])),
     ):
         await node.start()
+        assert await node.has_printed('serving')
         assert await consensual('attach', new, *options, '--node', url) == 1
     assert "the members' --state-machine and --changes" in capsys.readouterr().err

@@ -30,7 +30,7 @@ BACKED_UP = (
         0,
         killed_by=(
             'tests/unit/http/rest/test_backups.py',
-            'test_backup_of_a_follower_has_every_completed_command',
+            'test_backup_waits_until_its_follower_has_caught_up',
         ),
     ),
 )

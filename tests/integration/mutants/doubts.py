@@ -8,6 +8,8 @@ VERIFICATION, SNAPSHOTTER = 'driver/checks/verification.py', 'driver/background/
 COMMANDS = 'driver/requests/commands.py'
 
 DISPUTED = 'tests/unit/raft/node/divergence/test_disputes.py'
+LOST = 'tests/unit/raft/node/divergence/test_lost_commands.py'
+PLAIN = 'tests/unit/raft/node/processors/test_plain_processors.py'
 ALARMS = 'tests/unit/raft/node/divergence/test_alarms.py'
 
 
@@ -85,17 +87,19 @@ DOUBTS = (
     ),
     _tested(
         'accepting_leaves_the_doubt',
-        Edit(SNAPSHOTTER, 'self._applier.end_disputes()', 'pass'),
+        Edit(SNAPSHOTTER, 'self._applier.accept_state()', 'pass'),
         'accepted_failure_stays_accepted_but_a_new_one_is_disputed',
     ),
     _tested(
         'restored_state_stays_in_doubt',
-        Edit(APPLIER, '        self.end_disputes()\n', '        pass\n'),
+        Edit(
+            APPLIER, 'image.schedule)\n        self.end_disputes()', 'image.schedule)\n        pass'
+        ),
         'snapshot_of_the_leader_ends_the_doubt',
     ),
     _tested(
         'harmless_error_stays_a_lost_write',
-        Edit(DIVERGENCE, 'self._checksums.failures.acquit(result.index)', 'pass'),
+        Edit(DIVERGENCE, 'failures.acquit(result.index)', 'pass'),
         'harmless_error_clears_itself',
     ),
     _tested(
@@ -176,5 +180,77 @@ DOUBTS = (
         Edit(VERIFICATION, 'if is_old or is_busy or index in digests:', 'if True:'),
         'there_is_no_false_alarm_under_faults',
         'tests/unit/simulation/test_verify_histories.py',
+    ),
+    _tested(
+        'lost_replay_is_served',
+        Edit(DIVERGENCE, 'if past is None or not (is_new or is_proven):', 'if True:'),
+        'node_that_has_lost_a_write_in_its_replay_serves_nothing',
+        LOST,
+    ),
+    _tested(
+        'solo_accepts_a_lost_replay',
+        Edit(DIVERGENCE, 'can_snapshot or past.number <= self._replayed_count:', 'can_snapshot:'),
+        'solo_at_each_start_neither_fails_nor_accepts_a_lost_write',
+        LOST,
+    ),
+    _tested(
+        'solo_accepts_a_loss_for_good',
+        Edit(DIVERGENCE, 'if self._applier.machine.can_snapshot or past.number', 'if past.number'),
+        'majority_that_has_lost_a_write_without_a_restart_serves_nothing',
+        LOST,
+    ),
+    _tested(
+        'solo_fails_in_doubt',
+        Edit('driver/operations.py', 'last_index, reads_state=False)', 'last_index)'),
+        'solo_at_each_start_neither_fails_nor_accepts_a_lost_write',
+        LOST,
+    ),
+    _tested(
+        'node_in_doubt_misses_its_removal',
+        Edit('driver/operations.py', 'seconds, reads_state=False)', 'seconds)'),
+        'node_in_doubt_waits_for_its_removal_before_a_reset',
+        LOST,
+    ),
+    _tested(
+        'plain_node_is_in_doubt_after_solo',
+        Edit(DIVERGENCE, 'failures.accept(self._applier.applied_count)', 'pass'),
+        'plain_node_with_a_local_error_serves_again_after_solo',
+        LOST,
+    ),
+    _tested(
+        'majority_vouches_for_its_own_loss',
+        Edit(DIVERGENCE, ' and not all(reports[url].keeps_log for url in result.agreeing):', ':'),
+        'node_that_has_lost_a_write_in_its_replay_serves_nothing',
+        LOST,
+    ),
+    _tested(
+        'loss_is_never_compared',
+        Edit(DIVERGENCE, 'DISPUTE in doubts or LOST in doubts', 'DISPUTE in doubts'),
+        'harmless_error_of_a_majority_is_settled_by_a_comparison',
+        LOST,
+    ),
+    _tested(
+        'harmless_error_refuses_calls_at_once',
+        Edit(DIVERGENCE, 'is_lasting = is_proven or', 'is_lasting = True or'),
+        'harmless_error_of_a_majority_is_settled_by_a_comparison',
+        LOST,
+    ),
+    _tested(
+        'comparison_acquits_a_later_loss',
+        Edit(FAILURES, 'max(self.lost.number, self._last_lost)', 'self.lost.number'),
+        'comparison_does_not_acquit_a_node_of_a_later_loss',
+        LOST,
+    ),
+    _tested(
+        'two_histories_are_served',
+        Edit(APPLIER, 'self.suspect(HISTORY, doubt)', 'pass'),
+        'other_history_is_replayed_but_not_served_until_a_reset',
+        PLAIN,
+    ),
+    _tested(
+        'two_histories_cannot_be_accepted',
+        Edit(APPLIER, 'self.trust(HISTORY)', 'pass'),
+        'user_accepts_the_state_of_two_histories',
+        PLAIN,
     ),
 )

@@ -126,7 +126,7 @@ EDITED_SOURCES = (
         ),
         (
             'variable_accepts_any_version',
-            Edit(CHECK, 'self._code.source == os.environ', 'os.environ'),
+            Edit(CHECK, 'accepted and accepted == self._name_version(previous)', 'accepted'),
             'variable_in_the_error_accepts_only_that_version',
         ),
         (

@@ -33,7 +33,7 @@ OVERLAPS = (
     _tested(
         'shutdown_starts_inside_a_turn',
         Edit('driver/run.py', 'await _until_turn_ends(self.runtime)', 'pass'),
-        'storage_gets_no_call_during_a_write',
+        'restore_with_a_nested_loop_is_not_cancelled_in_the_middle',
         NESTED,
     ),
     _tested(

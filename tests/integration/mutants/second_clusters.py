@@ -49,6 +49,46 @@ SECOND_CLUSTERS = (
         'single_node_ignores_a_peer_that_it_has_left_on_purpose',
     ),
     _mutant(
+        'second_cluster_serves',
+        Edit('core/rivals.py', 'return is_alone and claim', 'return False and claim'),
+        RULES,
+        'second_cluster_refuses_calls_until_the_first_detaches_its_address',
+    ),
+    _mutant(
+        'larger_cluster_refuses_calls',
+        Edit('core/rivals.py', 'return is_alone and claim', 'return claim'),
+        RULES,
+        'larger_cluster_keeps_serving_at_a_reused_address',
+    ),
+    _mutant(
+        'recovery_refuses_calls',
+        Edit('core/rivals.py', 'claim.route.receiver_incarnation != state.incarnation', 'True'),
+        RULES,
+        'node_that_has_left_with_its_data_keeps_serving',
+    ),
+    _mutant(
+        'claim_without_a_majority_counts',
+        Edit('core/rivals.py', 'if is_other and is_running else', 'if is_other else'),
+        RULES,
+        'single_node_serves_if_the_first_cluster_has_no_majority',
+    ),
+    _mutant(
+        'second_cluster_enqueues',
+        Edit(
+            'driver/requests/commands.py',
+            'elif not is_urgent and (refusal',
+            'elif False and (refusal',
+        ),
+        RULES,
+        'second_cluster_of_plain_processors_enqueues_nothing',
+    ),
+    _mutant(
+        'second_cluster_outlasts_a_stop',
+        Edit('driver/checks/second_cluster.py', 'self._runtime.applier.trust(SPLIT)', 'pass'),
+        RULES,
+        'single_node_serves_after_a_stop_if_the_first_cluster_is_gone',
+    ),
+    _mutant(
         'wiped_founder_creates_a_cluster',
         Edit('../cli/serve/joining.py', 'if member:', 'if False:'),
         SERVER,

@@ -84,4 +84,7 @@ def test_texts_and_schemas_are_those_of_release_4(tmp_path: Path) -> None:
     draw()
     own = transcribe(cases, ROOT, tmp_path)
     for case, new, old in zip(cases, own, transcribe(cases, release, tmp_path), strict=True):
+        if 'Validated' in case[0]:  # a typed caller now flags a Pydantic dataclass
+            for each in new, old:
+                each['entries'] = [entry.replace('"$exact":true,', '') for entry in each['entries']]
         assert new == old, case

@@ -12,6 +12,7 @@ import pydantic
 import pytest
 from pydantic import BaseModel, Field, PrivateAttr, RootModel
 
+from consensual import ProcessorFailed, command
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.comparison import FEW
 from consensual.objects.codec.defaults import default_of
@@ -19,7 +20,7 @@ from consensual.objects.machine import ObjectMachine
 from consensual.raft.errors import InvalidParameters, NotInUse
 from consensual.raft.large_state.chunks import SIZE
 from consensual.raft.schema.compatibility import find_missing
-from tests.support.objects.clusters import output_of
+from tests.support.objects.clusters import one_node, output_of
 from tests.support.objects.holders import Replica, check_all_ways, exactly, make_holder
 from tests.support.objects.snapshot_lines import read, write
 
@@ -255,12 +256,46 @@ def test_what_a_snapshot_would_lose_is_noticed(cls: Any, reason: str, count: int
     assert len(holder.values) == count
 
 
-def test_argument_with_an_undeclared_attribute_is_reported_and_can_be_captured(caplog) -> None:
-    replica = Replica(Rated)
-    for _ in range(2):
-        replica.apply(replica.send(Rated()))
-    assert caplog.text.count("Rated with the attribute '_rate'") == 1
-    assert len(replica.restore(replica.capture())) == 2
+def test_argument_with_an_undeclared_attribute_is_refused() -> None:
+    with pytest.raises(InvalidParameters, match="Rated with the attribute '_rate'"):
+        Replica(list[Rated]).send([Rated()])
+
+
+class DeclaredRate(Rated):
+    _rate: int
+
+
+class RestoredRate(Rated):
+    def __setstate__(self, state: Any) -> None:
+        super().__setstate__(state)
+        self.model_post_init(None)
+
+
+class Row(BaseModel):
+    def model_post_init(self, _: Any) -> None:
+        self._sa_instance_state = object()  # as in a SQLModel with `table=True`
+
+
+@pytest.mark.parametrize('cls', [DeclaredRate, RestoredRate, Row])
+def test_argument_that_loses_no_data_is_accepted(cls: Any) -> None:
+    value = cls()
+    assert getattr(Replica(cls).add(value), '_rate', None) == getattr(value, '_rate', None)
+
+
+class Rates:
+    @command
+    def add(self, value: Rated) -> None: ...
+
+    @command
+    def add_default(self) -> None:
+        self.add(Rated())
+
+
+@pytest.mark.asyncio
+async def test_undeclared_attribute_does_not_change_the_error_of_a_command() -> None:
+    async with one_node(rates := Rates()):
+        with pytest.raises(ProcessorFailed, match='WaitingInsideProcessor'):
+            await rates.add_default()
 
 
 class Colour(Enum):

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 NODE = sys.executable, '-m', 'tests.integration.processes.slow_restorer'
 
 
-@pytest.mark.parametrize('version', [None, '0.22'], ids=['present', 'older follower'])
+@pytest.mark.parametrize('version', [None, '0.23'], ids=['present', 'older follower'])
 async def test_one_snapshot_is_enough(tmp_path, version):
     urls = free_urls(3)
     codes = PRESENT, PRESENT, PRESENT if version is None else code_of(version)
@@ -57,8 +57,10 @@ async def test_one_snapshot_is_enough(tmp_path, version):
         for program in programs:
             await program.start()
             assert await program.has_printed('is running')
-        await rest.ask_one(urls[0], 'POST', '/')
-        await rest.ask_one(urls[0], 'POST', '/', [str(url) for url in urls[1:]])
+        # The older node founds the cluster, because it could not join one with a later protocol.
+        await rest.ask_one(urls[2], 'POST', '/')
+        await rest.ask_one(urls[2], 'POST', '/', [str(url) for url in urls[:2]])
+        await rest.ask_one(urls[2], 'POST', '/leadership', str(urls[0]), timeout=60)
         await programs[2].kill()
         index_at_kill = (await rest.ask_one(urls[0], 'GET', '/status'))['last_index']
         async with Client(urls[:2], timeout=60) as client:

@@ -13,20 +13,25 @@ from tests.support.processes.releases import PRESENT, code_of
 
 @pytest.mark.asyncio
 @pytest.mark.long
-@pytest.mark.parametrize('others', ['present', '0.19'])
+@pytest.mark.parametrize('others', ['present', '0.23'])
 async def test_unreachable_newcomers_keep_no_node_out(tmp_path, others, record_property):
     code = PRESENT if others == 'present' else code_of(others)
     flags = '--heartbeat', 0.5  # so that the starts of other processes cause no election
     urls = free_urls(7)
     nodes = [Process(it, tmp_path / str(it.port), environment=code, flags=flags) for it in urls]
     leader, _, wiped, by_peers, by_join, *stuck = nodes
-    leader.environment = PRESENT
     async with (
         asyncio.timeout(600),
         started_cluster(nodes[:3]) as cluster,
         killed_at_the_end(*nodes[3:], timeout=None),
         Client(urls[:3], timeout=120) as client,
     ):
+        # A cluster that the present release has founded would refuse the older nodes.
+        assert await leader.terminate() == 0
+        leader.environment = PRESENT
+        await leader.start()
+        await wait_until(cluster.has_converged)
+        await cluster.client.ask('POST', '/leadership', str(leader.url), timeout=60)
         versions = []
         is_done = False
 

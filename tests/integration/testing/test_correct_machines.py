@@ -64,13 +64,24 @@ def test_value_that_was_valid_when_it_was_sent_is_accepted_twenty_years_later() 
     check_commands(Calendar, [('book', Visit.soon())])
 
 
+def test_processor_may_return_a_part_of_its_state() -> None:
+    """The invariant `result_is_from_the_processor` fails if the first caller gets both notes."""
+
+    class Sharing(Notes):
+        def write(self, note: Any) -> Any:
+            super().write(note)
+            return self.notes
+
+    simulate(Sharing, TEXTS[:2])
+
+
 def test_result_that_a_later_command_changes_is_reported() -> None:
-    """This is no false alarm: the first caller really gets both notes."""
+    """JSON cannot represent this result, so the node does not copy it."""
 
     class Careless(Notes):
         def write(self, note: Any) -> Any:
             super().write(note)
-            return self.notes
+            return {(1, 2): self.notes}
 
     with pytest.raises(InvariantsBroken, match='result_is_from_the_processor'):
         simulate(Careless, TEXTS[:2])

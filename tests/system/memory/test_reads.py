@@ -33,6 +33,7 @@ READ = {'success': [{'op': 'range', 'key': '\0', 'end': '\0'}]}
 async def test_all_readers_get_the_whole_store(tmp_path: Path, value: str) -> None:
     """A reader that is refused tries again."""
     url = free_url()
+    is_ascii = VALUES[value].isascii()
     process = Process(url, tmp_path, wrapper=['prlimit', f'--data={MEMORY}', '--core=0'])
 
     async def by_http(path: str, body: object) -> int:
@@ -54,7 +55,7 @@ async def test_all_readers_get_the_whole_store(tmp_path: Path, value: str) -> No
             return size > 0
 
         await wait_until(is_served, 120)
-        with pytest.raises(ConsensualError, match='too large'):
+        with pytest.raises(ConsensualError, match='too large' if is_ascii else 'not ASCII'):
             await client.query('read', READ)
 
     async with (
@@ -69,8 +70,9 @@ async def test_all_readers_get_the_whole_store(tmp_path: Path, value: str) -> No
             partial(by_http, 'v3/kv/txn', TRANSACTION),
             partial(by_grpc, 'Range', {**RANGE}),
             partial(by_grpc, 'Txn', {**TRANSACTION}),
-            partial(by_http, 'read', READ),
         ]
+        if is_ascii:  # `read` returns nothing else
+            attempts.append(partial(by_http, 'read', READ))
         await asyncio.gather(*map(read, 2 * attempts))
         print(peak_of([process]))  # noqa: T201 - shown with -s
     assert not [line for line in process.log if 'MemoryError' in line]

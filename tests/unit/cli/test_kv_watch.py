@@ -1,7 +1,7 @@
 """`kv watch` outlasts the failure of a node, and ends with one line if it cannot continue."""
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 import pytest
@@ -9,6 +9,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from yarl import URL
 
+from consensual import __version__
 from consensual.cli import kv
 from consensual.testing.free_ports import free_url
 from tests.support.http.served_cluster import Output, cluster_served, consensual
@@ -24,13 +25,22 @@ def _retry_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def scripted(*statuses: int) -> AsyncIterator[URL]:
-    """Serve a node that seems healthy, and answers polls with these statuses. The last repeats."""
+async def scripted(*statuses: int, clusters: Sequence[str] = ('first',)) -> AsyncIterator[URL]:
+    """Serve a node that seems healthy, and answers polls with these statuses. The last repeats.
+
+    clusters: the ids that `GET /status` returns in turn. The last cluster serves the polls.
+    """
+    cluster_ids = iter(clusters)
     remaining = iter(statuses)
 
     async def respond(request: web.Request) -> web.Response:
         if request.path == '/health':
             return web.json_response({'error': None, 'result': 'up'})
+        if request.path == '/status':
+            fields = {'version': __version__, 'cluster_id': next(cluster_ids, clusters[-1])}
+            return web.json_response({'error': None, 'result': fields})
+        if request.query.get('cluster', clusters[-1]) != clusters[-1]:
+            return web.json_response({'error': 'in another cluster', 'result': None}, status=421)
         revision = (await request.json())['since'] + 1
         status = next(remaining, statuses[-1])
         if status == KILLED:
@@ -76,6 +86,14 @@ async def test_watch_without_a_node_ends_and_claims_no_change(capsys: Output) ->
     [line] = capsys.readouterr().err.splitlines()
     assert '--since 2' in line
     assert 'applied' not in line
+
+
+async def test_watch_ends_if_its_cluster_is_replaced(capsys: Output) -> None:
+    async with scripted(OK, clusters=['old', 'new']) as url:
+        assert await watch(url, timeout=0.01) == 1
+    out, err = capsys.readouterr()
+    assert out == ''
+    assert '--since' not in err
 
 
 async def test_wrong_address_is_reported_without_a_retry(capsys: Output) -> None:

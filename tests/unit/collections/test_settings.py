@@ -1,4 +1,4 @@
-"""A collection keeps its stored settings, and a subclass keeps the names that it had first."""
+"""Edited arguments of collections on one node, and the names that a subclass had first."""
 
 import asyncio
 from contextlib import nullcontext
@@ -35,9 +35,7 @@ def with_queue(path, attempts, *more):
 @pytest.mark.parametrize('path', ['jobs', 'branch.jobs'])
 @pytest.mark.parametrize('is_added', [False, True])
 @pytest.mark.usefixtures('killed_at_stop')
-async def test_changed_setting_is_named_and_does_not_change_a_replay(
-    path, is_added, tmp_path, caplog
-):
+async def test_edited_setting_of_a_queue_takes_effect(path, is_added, tmp_path, caplog):
     async with one_node(Before() if is_added else with_queue(path, 2), tmp_path):
         pass
     extra = 'extra', Counter, field(default_factory=Counter)
@@ -47,8 +45,8 @@ async def test_changed_setting_is_named_and_does_not_change_a_replay(
             await attrgetter(path)(cluster.state).put('job')
             if more:
                 await cluster.state.extra.add()
-            assert attrgetter(path)(cluster.state).max_attempts == 2
-        assert (f'{path}.max_attempts stays 2' in caplog.text) == (attempts == 9)
+            assert attrgetter(path)(cluster.state).max_attempts == attempts
+        assert 'max_attempts stays' not in caplog.text
 
 
 def with_part(hint, make):
@@ -61,25 +59,35 @@ def with_part(hint, make):
 @pytest.mark.more
 @pytest.mark.parametrize('is_added', [False, True])
 @pytest.mark.usefixtures('killed_at_stop')
-async def test_changed_limit_of_a_semaphore_is_named_with_its_cure(is_added, tmp_path, caplog):
+async def test_edited_limit_takes_effect_and_a_resized_one_stays(is_added, tmp_path):
     async def deploy(limit, resized=None):
-        caplog.clear()
         async with one_node(with_part(Semaphore, lambda: Semaphore(limit)), tmp_path) as cluster:
             async with cluster.state.part.acquire():
                 pass
             if resized is not None:
                 await cluster.state.part.resize(resized)
-            warnings = [each for each in caplog.messages if 'part.limit stays' in each]
-            return await cluster.state.part.free(), warnings
+            return await cluster.state.part.free()
 
     if is_added:
         async with one_node(Before(), tmp_path):
             pass
-    assert await deploy(5) == (5, [])
-    free, [warning] = await deploy(2)
-    assert (free, 'call part.resize(limit=2) once' in warning) == (5, True)
-    await deploy(2, resized=2)
-    assert await deploy(2) == (2, [])
+    limits = [await deploy(5), await deploy(2), await deploy(2, resized=7), await deploy(2)]
+    assert [*limits, await deploy(5)] == [5, 2, 7, 7, 5]
+
+
+@pytest.mark.asyncio
+@pytest.mark.more
+async def test_edited_barrier_stops_the_node_until_the_edit_is_undone(tmp_path):
+    async with one_node(Barrier(3), tmp_path):
+        pass
+    edited = one_node(Barrier(2), tmp_path)
+    await edited.start()
+    with pytest.raises(ProgramOutdated, match='parties cannot change from 3 to 2: pass 3 again'):
+        await edited.ready()
+    assert edited.node.status.failure is not None
+    await edited.stop()
+    async with one_node(Barrier(3), tmp_path) as cluster:
+        assert await cluster.state.waiting() == 0
 
 
 @pytest.mark.asyncio
@@ -88,7 +96,6 @@ async def test_changed_limit_of_a_semaphore_is_named_with_its_cure(is_added, tmp
 @pytest.mark.parametrize(
     ('hint', 'make'),
     [
-        (Barrier, Barrier),
         (Counter, Counter),
         (Dict[str, int], lambda number: Dict[str, int]({'a': number})),
         (Group[int], lambda number: Group[int]({'a': number})),
@@ -97,7 +104,7 @@ async def test_changed_limit_of_a_semaphore_is_named_with_its_cure(is_added, tmp
     ],
 )
 @pytest.mark.usefixtures('killed_at_stop')
-async def test_edited_argument_is_ignored_unless_an_upgrade_has_added_the_part(
+async def test_edited_initial_content_is_ignored_unless_an_upgrade_has_added_the_part(
     hint, make, is_added, tmp_path
 ):
     first, edited = (with_part(hint, partial(make, number)) for number in (5, 2))

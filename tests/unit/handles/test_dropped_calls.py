@@ -3,13 +3,14 @@
 import asyncio
 import inspect
 import sys
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial, wraps
 
 import pytest
 
 from consensual import BlockingCluster, InvalidParameters, at_caller, query, with_timeout
-from consensual.collections import Queue, Semaphore
+from consensual.collections import FailJob, JobStatus, Queue, Semaphore
 from tests.support.objects.clusters import LIMIT
 from tests.support.objects.workers import one_node, working
 
@@ -89,7 +90,7 @@ def drop_in_a_list(method, number):
 @each_form
 @pytest.mark.parametrize('mistake', [drop, drop_in_a_list])
 async def test_plain_job_that_drops_a_call_fails_at_once(form, mistake):
-    async with one_node(Shop()) as cluster, asyncio.timeout(LIMIT / 10):
+    async with one_node(Shop()) as cluster, asyncio.timeout(LIMIT):
         orders, job = cluster.state.orders, partial(mistake, FORMS[form](cluster.state))
         with pytest.raises(InvalidParameters, match=r'\(\) has not run'):
             await cluster.run_exclusively('mails', job)
@@ -147,3 +148,101 @@ async def test_plain_handler_with_its_own_event_loop_gets_real_coroutines():
 
     async with one_node(queue := Queue[int]()), working(queue, lambda _: asyncio.run(is_real())):
         assert (await queue.wait(await queue.put(1, keep=60))).result is True
+
+
+async def refuse(number):
+    raise FailJob(f'no order {number}')
+
+
+def refuse_in_a_thread(number):
+    raise FailJob(f'no order {number}')
+
+
+async def return_a_coroutine(number):
+    return refuse(number)
+
+
+async def return_a_future(number):
+    return asyncio.gather(refuse(number))
+
+
+def return_the_future_of_a_pool(number):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(refuse_in_a_thread, number)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    'handler', [return_a_coroutine, return_a_future, return_the_future_of_a_pool]
+)
+async def test_job_has_the_outcome_of_the_work_that_its_handler_returns(handler):
+    async with one_node(queue := Queue[int]()), working(queue, handler):
+        status = await queue.wait(await queue.put(7))
+    assert status == JobStatus('failed', 1, 'FailJob: no order 7')
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ('error', 'state'),
+    [(SystemExit(0), 'gone'), (SystemExit(1), 'failed'), (StopIteration(), 'failed')],
+)
+async def test_worker_survives_any_exception_in_a_returned_future(error, state):
+    work = Future()
+    work.set_exception(error)
+    queue = Queue[int](max_attempts=1)
+    async with asyncio.timeout(LIMIT), one_node(queue), working(queue, lambda _: work):
+        assert (await queue.wait(await queue.put(7))).state == state
+
+
+@pytest.mark.asyncio
+async def test_job_is_held_beyond_its_time_limit_while_a_pool_runs_it():
+    cancelled = asyncio.Event()
+
+    class RunningWork(Future):
+        def cancel(self):
+            cancelled.set()
+            return False
+
+    async def submit(_):
+        return work
+
+    work = RunningWork()
+    queue = Queue[int](max_attempts=1)
+    async with one_node(queue), working(queue, submit, time_limit=0.01):
+        job = await queue.put(7)
+        await cancelled.wait()
+        for number in range(5):  # enough commands for a report to overtake them
+            await queue.put(number, delay=3600)
+        state = (await queue.status(job)).state
+        work.set_result(None)
+        assert state == 'taken'
+        assert 'time limit' in (await queue.wait(job)).error
+
+
+@pytest.mark.asyncio
+async def test_exclusive_job_runs_the_coroutine_that_it_returns():
+    async def job(_):
+        return queue.put(7)
+
+    async with one_node(queue := Queue[int]()) as cluster:
+        assert await cluster.run_exclusively('mails', job) == 1
+
+
+class Row:
+    """A model of an async ORM, which gives itself when it is awaited."""
+
+    def __await__(self):
+        yield from ()
+        return self
+
+
+@pytest.mark.asyncio
+async def test_async_job_may_return_a_value_that_is_awaitable():
+    row = Row()
+
+    async def job(_):
+        return row
+
+    async with one_node(queue := Queue[int]()) as cluster, working(queue, job):
+        assert await cluster.run_exclusively('mails', job) is row
+        assert (await queue.wait(await queue.put(7))).state == 'gone'

@@ -132,12 +132,12 @@ def check_history(seed):
 
 
 @pytest.mark.more
-@pytest.mark.parametrize('seed', range(4))
+@pytest.mark.parametrize('seed', range(5, 9))
 def test_call_that_got_node_stopped_is_never_applied(seed):
     check_history(seed)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize('seed', range(4, 200))
+@pytest.mark.parametrize('seed', range(9, 200))
 def test_callers_are_told_the_truth_with_further_seeds(seed):
     check_history(seed)

@@ -84,6 +84,13 @@ def test_query_that_writes_after_the_last_command_is_shown() -> None:
     assert "state 0 at ['stock.']['asked']['all']['coffee'], but after the last command" in text
 
 
+def test_query_that_writes_is_found_in_a_test_without_commands() -> None:
+    def act(node: Any, *_: Any) -> None:
+        node.call(node.machine.stock.look_up('coffee')).result()
+
+    assert 'only commands may change the state' in first_violation(Shop, act)
+
+
 @pytest.mark.parametrize(
     ('notes', 'place'), [(100, "at ['notes'][99], but"), (1000, "at ['notes'], but")]
 )

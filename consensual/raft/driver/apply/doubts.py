@@ -12,7 +12,7 @@ result, and stores no snapshot or backup. What happens to a call depends on the 
 
 from msgspec import Struct
 
-from consensual.raft.errors import Overloaded
+from consensual.raft.errors import ClusterError, NotMember, Overloaded
 
 
 class Doubt(Struct, frozen=True):
@@ -20,15 +20,24 @@ class Doubt(Struct, frozen=True):
 
     finding: a clause that starts in lower case, for `NodeStatus.obstacles` and for errors.
     advice: sentences for an operator; '' as long as the check may end the doubt by itself.
+    problem: the `Problem.kind` of a lasting doubt; '' if its check reports the problem itself.
+    is_about_cluster: whether the node's cluster is the wrong one. The node then refuses even the
+        commands whose callers need no result.
     """
 
     finding: str
     advice: str = ''
+    problem: str = 'state'
+    is_about_cluster: bool = False
 
     @property
     def is_lasting(self) -> bool:
         """Whether the doubt will probably last until an operator acts."""
         return bool(self.advice)
+
+    def describe(self, node_id: str) -> str:
+        """Return the text of the problem of a lasting doubt, without the advice."""
+        return f'{node_id} serves no reads or results: {self.finding}.'
 
     def __str__(self) -> str:
         return f'{self.finding}. {self.advice}' if self.advice else self.finding
@@ -42,14 +51,25 @@ class Doubts(dict[str, Doubt]):
         """The first lasting doubt, or else the first one; None if there is none."""
         return max(self.values(), key=lambda doubt: doubt.is_lasting, default=None)
 
-    def find_refusal(self) -> Overloaded | None:
+    @property
+    def is_lasting(self) -> bool:
+        """Whether any doubt is lasting."""
+        return any(doubt.is_lasting for doubt in self.values())
+
+    def find_refusal(self) -> ClusterError | None:
         """Return the error for a read or a command if a doubt is lasting; otherwise None."""
+        if (refusal := self.find_wrong_cluster()) is not None:
+            return refusal
         doubt = self.worst
         if doubt is None or not doubt.is_lasting:
             return None
         return Overloaded(f'this node serves no results, so use another member: {doubt}')
 
+    def find_wrong_cluster(self) -> NotMember | None:
+        """Return the error for any call if a doubt is about the cluster; otherwise None."""
+        return next((NotMember(str(it)) for it in self.values() if it.is_about_cluster), None)
+
     def raise_if_lasting(self) -> None:
-        """Raise `Overloaded` if a doubt is lasting, because a call would wait in vain."""
+        """Raise the refusal if a doubt is lasting, because a call would wait in vain."""
         if (refusal := self.find_refusal()) is not None:
             raise refusal

@@ -1,7 +1,8 @@
 """Keeps an edit of the application from changing the effect of commands that were already applied.
 
 **A node whose source has changed serves only once a digest confirms its replay.** With the same
-files and the same minor version of Python, a start checks nothing.
+files and the same minor version of Python, a start checks nothing. If the commands use dates, new
+time zone data counts as a changed source in which no command was edited.
 
     the command was first applied           the digest comes from
     before the node's own clean stop        that stop
@@ -12,11 +13,13 @@ If all voters were killed, there is no digest. The node then replays only unedit
 
 A node that is refused has stored only log entries, so the previous version starts as before.
 
-    `source_files`   parses the application's files
-    `fingerprints`   hashes what each command reaches in them
-    `provenance`     the record of which source has applied a node's log, and of its clean stop
-    `clean_stop`     records the state at a clean stop, and compares the replay with it
-    `witnesses`      asks the other voters for their sources and digests
-    `check`          holds back results, and decides
-    `refusals`       the texts for operators
+    `source_files`     parses the application's files
+    `fingerprints`     hashes what each command reaches in them
+    `zone_data`        hashes the host's time zone data
+    `provenance`       the record of which source has applied a node's log, and of its clean stop
+    `clean_stop`       records the state at a clean stop, and compares the replay with it
+    `witnesses`        asks the other voters for their sources and digests
+    `check`            holds back results, and decides
+    `inactive_writes`  handles the edit that no digest shows: a write to an inactive attribute
+    `refusals`         the texts for operators
 """

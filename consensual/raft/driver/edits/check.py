@@ -14,12 +14,14 @@ from consensual.raft.core.messages import GetReport
 from consensual.raft.driver.apply.checksums import Interval
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.doubts import Doubt
+from consensual.raft.driver.apply.offsets import has_dates
 from consensual.raft.driver.checks.verification import Verifier
 from consensual.raft.driver.edits import refusals
 from consensual.raft.driver.edits.clean_stop import NoDigest, StopCheck, record_stop
 from consensual.raft.driver.edits.fingerprints import Fingerprints, Inputs, take_fingerprints
 from consensual.raft.driver.edits.provenance import Provenance, Stop
 from consensual.raft.driver.edits.witnesses import Poll, TryAgain, Verdict, Witnesses
+from consensual.raft.driver.edits.zone_data import hash_zone_data
 from consensual.raft.driver.monitoring.reports import MemberReports
 from consensual.raft.driver.monitoring.source_status import SourceStatus, Stage
 from consensual.raft.driver.requests.commands import CommandRequests
@@ -57,6 +59,7 @@ class EditCheck(Component):
         self._runtime = runtime
         self._applier = runtime.applier
         self._code = Fingerprints()  # set by `start`
+        self._zone_data = ''  # likewise; see `Provenance`
         self._reports = reports
         self._commands = commands
         self._witnesses = Witnesses(runtime, reports, verifier)
@@ -71,7 +74,8 @@ class EditCheck(Component):
         source = self._code.source
         # Without a record, only the other voters know which source has applied the log.
         self._is_new = bool(source) and not previous.source
-        self._is_deployed = bool(source) and previous.source not in ('', source)
+        is_edited = bool(source) and previous.source not in ('', source)
+        self._is_deployed = is_edited or self._has_new_zone_data(previous)
         self._is_starting = self._is_deployed  # until the replay is confirmed
         self._is_caught_up = self._is_refused = self._must_poll = False
         self._stop_check: StopCheck | None = None
@@ -89,14 +93,28 @@ class EditCheck(Component):
         self._contradicted_at: int | None = None
         self._update_listener()
 
+    def _has_new_zone_data(self, previous: Provenance) -> bool:
+        return bool(self._zone_data) and previous.zone_data not in ('', self._zone_data)
+
+    def _name_version(self, previous: Provenance) -> str:
+        """Return the value of `ACCEPT_VARIABLE` that accepts this start."""
+        suffix = f'-{self._zone_data}' if self._has_new_zone_data(previous) else ''
+        return self._code.source + suffix
+
     def start(self) -> None:
         """Compare this node's source with its record. Call this before the first turn."""
         state = self._runtime.state
         previous = Provenance.decode(state.provenance if state.log.last_index else '')
-        stored = Fingerprints(previous.source, previous.commands, previous.inputs)
-        self._code = take_fingerprints(self._applier, self._runtime.settings.program, stored)
+        program = self._runtime.settings.program
+        stored = Fingerprints(
+            previous.source, previous.commands, previous.inputs, bool(previous.zone_data)
+        )
+        self._code = take_fingerprints(self._applier, program, stored)
+        if self._code.source and (self._code.imports_zones or has_dates(program)):
+            self._zone_data = hash_zone_data()
         self._applier.checksums.source = self._code.source
-        if self._code.source and self._code.source == os.environ.get(refusals.ACCEPT_VARIABLE):
+        accepted = os.environ.get(refusals.ACCEPT_VARIABLE)
+        if accepted and accepted == self._name_version(previous):
             previous = Provenance(self._code.source, self._code.commands)
         self._begin(previous)
         if CHECK in self._applier.doubts:  # this process was stopped during the check
@@ -118,7 +136,8 @@ class EditCheck(Component):
             name: it for name, it in self._previous.commands.items() if name in self._watched
         }
         inputs = Inputs() if unconfirmed else self._code.inputs
-        return Provenance(self._code.source, self._code.commands | unconfirmed, inputs)
+        commands = self._code.commands | unconfirmed
+        return Provenance(self._code.source, commands, inputs, self._zone_data)
 
     def _store(self, provenance: Provenance) -> None:
         if self._code.source:
@@ -408,7 +427,12 @@ class EditCheck(Component):
         runtime = self._runtime
         is_from_kill = isinstance(reason, _NoWitness) and not self._previous.stop_failure
         error = refusals.refuse(
-            runtime.address, self._code.source, str(reason), self._edited, is_from_kill=is_from_kill
+            runtime.address,
+            self._name_version(self._previous),
+            str(reason),
+            self._edited,
+            is_from_kill=is_from_kill,
+            has_new_zone_data=self._has_new_zone_data(self._previous),
         )
         self._is_refused = True
         if self._is_new:

@@ -50,11 +50,13 @@ class Fingerprints(Struct, frozen=True):
     source: a hash of all files that the commands reach, and of Python's minor version; '' if no
         command has a file of the application.
     commands: the code of each command that has such a file, by name.
+    imports_zones: whether a command reaches an import of `zoneinfo`.
     """
 
     source: str = ''
     commands: dict[str, CommandCode] = {}
     inputs: Inputs = Inputs()
+    imports_zones: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,18 +143,20 @@ def _take(request: _Request) -> Fingerprints:
     flags = request.flags
     commands = {}
     sources = set()
+    imports_zones = False
     for name, own_starts in request.starts:
         walk = _Walk(tree.parse, summarise)
         walk.run(own_starts)
         commands[name] = CommandCode(_hash(walk.shapes), tuple(sorted(flags & walk.strings)))
+        imports_zones |= 'zoneinfo' in walk.modules
         sources |= {file.digest for file in walk.files}
         sources |= {f'{name} {start.qualified_name}' for start in own_starts}
     if not commands:
         return Fingerprints()
     source = _hash([*sources, str(sys.version_info[:2])])
     if not all(path.isprintable() for path in tree.paths):  # JSON cannot hold a name's raw bytes
-        return Fingerprints(source, commands)
-    return Fingerprints(source, commands, request.describe_inputs(tree, tree.paths))
+        return Fingerprints(source, commands, Inputs(), imports_zones)
+    return Fingerprints(source, commands, request.describe_inputs(tree, tree.paths), imports_zones)
 
 
 class _Summary(NamedTuple):
@@ -181,6 +185,7 @@ class _Walk:
         self.shapes: set[str] = set()
         self.strings: set[str] = set()
         self.files: set[SourceFile] = set()
+        self.modules: set[str] = set()  # the names of the imported ones
         self._read = read
         self._summarise = summarise
         self._attributes: set[str] = set()
@@ -247,6 +252,7 @@ class _Walk:
         self, file: SourceFile, statement: ast.ImportFrom, name: str, *, is_state: bool
     ) -> None:
         module = statement.module or ''
+        self.modules.add(module or name)
         for path in file.resolve(module, statement.level):
             self._find(self._read(path), name, is_state=is_state)
         for path in file.resolve(f'{module}.{name}', statement.level):  # the name is a module

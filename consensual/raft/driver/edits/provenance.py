@@ -23,6 +23,7 @@ class Provenance(Struct, frozen=True, omit_defaults=True):
     commands: the code with which each command was last confirmed. During a rolling deployment, an
         edited command keeps its previous code here until its first call has been compared.
     inputs: what `source` and `commands` were computed from; empty while they are such a mixture.
+    zone_data: the hash of the time zone data; '' if the commands use no dates or zones.
     stop: None while the node is serving, and therefore after a kill.
     stop_failure: why the last clean stop could not record its state; otherwise ''.
     """
@@ -30,6 +31,7 @@ class Provenance(Struct, frozen=True, omit_defaults=True):
     source: str = ''
     commands: dict[str, CommandCode] = {}
     inputs: Inputs = Inputs()
+    zone_data: str = ''
     stop: Stop | None = None
     stop_failure: str = ''
 

@@ -6,6 +6,7 @@ from consensual.raft.commands.conditional import quote_action
 from consensual.raft.core.configuration import Address
 from consensual.raft.driver.apply.failures import ACCEPT_ADVICE, ChangedPast
 from consensual.raft.errors import ProgramOutdated
+from consensual.raft.interfaces import InactiveWrite
 
 ACCEPT_VARIABLE = 'CONSENSUAL_ACCEPT_REPLAY'
 """The environment variable that accepts the replay of one version, named by its source."""
@@ -30,7 +31,13 @@ def explain_no_witness(*, has_stopped: bool, stop_failure: str) -> str:
 
 
 def refuse(
-    node: Address, source: str, reason: str, edited: Collection[str], *, is_from_kill: bool
+    node: Address,
+    source: str,
+    reason: str,
+    edited: Collection[str],
+    *,
+    is_from_kill: bool,
+    has_new_zone_data: bool,
 ) -> ProgramOutdated:
     """Return the error that stops a node whose source is `source`.
 
@@ -38,6 +45,10 @@ def refuse(
     """
     names = ', '.join(sorted({quote_action(name) for name in edited}))
     edit = f' The code of {names} has changed.' if names else ''
+    previous = 'the previous version'
+    if has_new_zone_data:
+        edit += " The host's time zone data has changed."
+        previous += ' with the previous zone data'
     snapshot = (
         f'run `consensual snapshot --all --node {node.url.removesuffix("/")}` or call'
         if node.url.startswith('http')
@@ -49,11 +60,21 @@ def refuse(
         else 'you can instead'
     )
     return ProgramOutdated(
-        f'{node.id} cannot run this version: {reason}.{edit} No data was lost. Start the previous '
-        'version again. Then put the edit behind a flag in `changes`; or stop the callers, '
+        f'{node.id} cannot run this version: {reason}.{edit} No data was lost. Start {previous} '
+        'again. Then put the edit behind a flag in `changes`; or stop the callers, '
         f'{snapshot} node.operations.take_agreed_snapshot(), and restart all nodes with this '
         f'version. If the edit does not change what a command does, {clean_stop} start this '
         f'version with the environment variable {ACCEPT_VARIABLE}={source}'
+    )
+
+
+def refuse_inactive_write(node: Address, write: InactiveWrite) -> ProgramOutdated:
+    """Return the error that stops a node whose command writes to what most voters lack."""
+    return ProgramOutdated(
+        f'{node.id} cannot run this version: {quote_action(write.command)} writes to the new '
+        f'attribute {write.path!r}, which most voters lack, so its activation would erase those '
+        'writes. Put the write behind a flag in `changes`, or start the previous version again; '
+        'see "Add something" in the manual'
     )
 
 

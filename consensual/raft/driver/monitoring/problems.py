@@ -14,6 +14,7 @@ from consensual._host.logs import escape, shorten
 from consensual._host.memory_plan import MemoryPlan
 from consensual._host.resources import measure_memory_use
 from consensual._protocol_versions import STORAGE_REPORTS
+from consensual.raft.core import rivals
 from consensual.raft.core.addresses import OTHER_URL_ADVICE, describe_other_url
 from consensual.raft.core.configuration import Member, show_url
 from consensual.raft.core.departure import OTHER_CLUSTER_ADVICE, describe_other_cluster
@@ -90,8 +91,8 @@ def check_cluster(
     """Yield the problems of a node's membership and snapshot. A stopped node has no `state`."""
     lasting = [it for it in doubts if it.is_lasting and it.finding in status.obstacles]
     for doubt in lasting:
-        text = f'{status.id} serves no reads or results: {doubt.finding}.'
-        yield Problem('state', text, doubt.advice)
+        if doubt.problem:
+            yield Problem(doubt.problem, doubt.describe(status.id), doubt.advice)
     yield from _check_membership(_without_obstacles(status, lasting), state)
     yield from _check_snapshot(status, state)
 
@@ -162,11 +163,9 @@ def check_timers(name: str, missing: Iterable[str]) -> Iterator[Problem]:
 
 
 def _check_split(state: State) -> Iterator[Problem]:
-    claim = state.claim
-    if claim is None or not state.is_attached or not state.is_open:
-        return
-    other = claim.route.cluster_id
-    if other != state.cluster_id and claim.shows_split(state.now, state.settings.election_timeout):
+    claim = rivals.find_split(state)
+    if claim is not None and not rivals.is_second_cluster(state, claim):  # that one is a doubt
+        other = claim.route.cluster_id
         yield Problem(
             'split',
             f'There are two clusters: {state.id} is in {state.cluster_id}, but {_quote(other)} '

@@ -67,7 +67,8 @@ class New:
     @command
     def add(self, order: str, parcel: Parcel | None = None, pieces: int = 1) -> None:
         self.orders[order] = self.orders.get(order, 0) + 1
-        self.pieces += pieces
+        if CHANGE in context().changes:
+            self.pieces += pieces
         if parcel is not None:
             if CHANGE in context().changes and parcel.size is Size.LARGE and not parcel.note:
                 parcel = replace(parcel, note='large')

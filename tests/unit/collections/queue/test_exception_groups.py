@@ -103,3 +103,20 @@ async def test_body_of_take_can_raise_a_group():
             async with queue.take(retry=RETRY):
                 await fail_in_tasks(FailJob('a'))
         assert await queue.status(job) == JobStatus('failed', 1, 'FailJob: a')
+
+
+@pytest.mark.parametrize('is_in_group', [False, True])
+@pytest.mark.parametrize(
+    ('error', 'expected'),
+    [
+        (FailJob('a'), JobStatus('failed', 1, 'FailJob: a')),
+        (RetryJob(600, 'a'), JobStatus('delayed', 1, 'RetryJob: a')),
+    ],
+)
+async def test_body_of_take_decides_without_a_retry_policy(error, expected, is_in_group):
+    async with one_node(queue := Queue[int]()):
+        job = await queue.put(1)
+        with pytest.raises((type(error), ExceptionGroup)):
+            async with queue.take():
+                raise ExceptionGroup('', [error]) if is_in_group else error
+        assert await queue.status(job) == expected

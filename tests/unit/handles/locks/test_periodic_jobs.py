@@ -3,11 +3,13 @@
 import asyncio
 import logging
 import threading
+from functools import partial
 from hashlib import sha256
 from itertools import pairwise
 
 import pytest
 
+from consensual import InvalidParameters
 from consensual._handles import jobs
 from consensual.collections import Counter
 from consensual.machines import KeyValueStore, Lock
@@ -262,3 +264,30 @@ def test_blocking_job_goes_on_after_its_cluster_was_restarted(is_before_run, mon
     with blocking_node() as cluster, pytest.raises(SystemExit):
         cluster.run_exclusively('job', job, every=0.01, ttl=0.5)
     assert tokens[1] > tokens[0]
+
+
+async def send_mails(_):
+    pass
+
+
+def test_second_periodic_job_under_one_name_is_refused(simulation):
+    client = simulation.client()
+    first = client.call(client.run_exclusively('job', job_of(1), every=60))
+    second = client.call(client.run_exclusively('job', send_mails, every=60))
+    simulation.run(1)
+    assert isinstance(second.error, InvalidParameters)
+    assert not first.is_done
+
+
+def test_one_function_may_compete_with_itself_and_be_replaced(simulation):
+    async def replace_job():
+        start = partial(client.run_exclusively, 'job', every=60)
+        rivals = [asyncio.create_task(start(job_of(seconds))) for seconds in (1, 2)]
+        await asyncio.sleep(10)
+        assert [rival.cancel() for rival in rivals] == [True, True]
+        await start(send_mails)
+
+    client = simulation.client()
+    call = client.call(replace_job())
+    simulation.run(20)
+    assert not call.is_done

@@ -58,7 +58,8 @@ async def test_only_an_explicit_request_gives_up_a_lost_command(monkeypatch) -> 
         # A session, the command, and the record of failures.
         await until(lambda: cluster['a'].status.applied_index >= before + 3)
         node = cluster.recover('a', state_machine=Guests('x'))
-        await node.ensure_linearizable()
+        await node.start()
+        await until(lambda: reports(node))
         async with served(node) as client:
             assert '--accept' in (await ask(client, 'POST', '/snapshot')).error
             assert (await ask(client, 'POST', '/snapshot?accept=true')).result['snapshot_index']

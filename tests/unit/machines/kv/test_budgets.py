@@ -115,6 +115,8 @@ COSTLY: dict[str, dict[str, Any]] = {
     'nested comparisons': {'success': [nested(ALL)] * 1000},
     'ranges': {'success': [{'op': 'range', 'is_count': True, **ALL}] * 1000},
     'old revisions': {'success': [{'op': 'range', 'revision': 1, **ALL}] * 1000},
+    'one key': {'success': [{'op': 'range', 'key': 'k0'}] * 2000},
+    'old revisions of one key': {'success': [{'op': 'range', 'key': 'k0', 'revision': 1}] * 900},
     'own writes': {
         'success': [{'op': 'put', 'key': 'new', 'value': 'x' * 10_000}]
         + [{'op': 'range', 'key': 'new'}] * 1000

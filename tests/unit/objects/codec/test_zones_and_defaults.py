@@ -3,7 +3,7 @@
 import struct
 import sys
 from dataclasses import dataclass, field, make_dataclass
-from datetime import datetime
+from datetime import datetime, time, tzinfo
 from decimal import Decimal
 from io import BytesIO
 from math import inf
@@ -19,7 +19,7 @@ from msgspec import UNSET, Struct, UnsetType
 from consensual import command, context, direct
 from consensual.objects.codec.comparison import FEW
 from consensual.objects.machine import ObjectMachine
-from consensual.raft.errors import ProcessorFailed
+from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from tests.support.objects.clusters import one_node, use_protocol
 from tests.support.objects.holders import Replica, exactly
 
@@ -70,6 +70,64 @@ def test_date_in_a_zone_from_a_file_is_sent_with_its_offset(key: str | None, pro
     replica = Replica(datetime, protocol=protocol)
     copy = replica.add(in_zone_from_file(key))
     assert (copy, str(copy.tzinfo)) == (NINE, 'UTC+01:00')
+
+
+class Foreign(tzinfo):
+    """A zone of another package, such as dateutil."""
+
+    def __init__(self, key: str) -> None:
+        self.zone = ZoneInfo(key)
+
+    def utcoffset(self, moment):
+        return self.zone.utcoffset(moment)
+
+
+def berlin_from_file() -> ZoneInfo:
+    """Return a zone without a key, whose rule stands in the file's footer (RFC 8536 §3.3)."""
+    block = struct.pack('>4sc15x6llBB4s', b'TZif', b'2', 0, 0, 0, 0, 1, 4, 3600, 0, 0, b'CET')
+    return ZoneInfo.from_file(BytesIO(2 * block + b'\nCET-1CEST,M3.5.0,M10.5.0/3\n'))
+
+
+@pytest.mark.parametrize(
+    ('type_', 'value'),
+    [
+        (datetime, NINE.replace(tzinfo=Foreign('Europe/Berlin'))),
+        (datetime, NINE.replace(tzinfo=berlin_from_file())),
+        (datetime | None, NINE.replace(tzinfo=Foreign('Australia/Sydney'))),
+        (dict[datetime, int], {NINE.replace(tzinfo=Foreign('Europe/Berlin')): 1}),
+        (time, time(9, tzinfo=Foreign('Europe/Berlin'))),
+    ],
+)
+def test_caller_refuses_a_zone_that_would_lose_its_daylight_saving_time(type_, value) -> None:
+    with pytest.raises(InvalidParameters, match='daylight saving time'):
+        Replica(type_).send(value)
+
+
+def test_foreign_zone_without_daylight_saving_time_is_sent_with_its_offset() -> None:
+    value = NINE.replace(tzinfo=Foreign('Asia/Tokyo'))
+    assert Replica(datetime).add(value).isoformat() == '2026-03-28T09:00:00+09:00'
+
+
+class Reminders:
+    @command
+    def repeat(self, day: datetime) -> datetime:
+        return day
+
+    @command
+    def repeat_directly(self) -> str:
+        return direct(self.repeat)(NINE.replace(tzinfo=Foreign('Europe/Berlin'))).isoformat()
+
+    @command
+    def repeat_by_mistake(self) -> None:
+        self.repeat(NINE.replace(tzinfo=Foreign('Europe/Berlin')))
+
+
+@pytest.mark.asyncio
+async def test_foreign_zone_inside_a_command_has_the_outcome_of_earlier_releases() -> None:
+    async with one_node(reminders := Reminders()):
+        assert await reminders.repeat_directly() == '2026-03-28T09:00:00+01:00'
+        with pytest.raises(ProcessorFailed, match='WaitingInsideProcessor'):
+            await reminders.repeat_by_mistake()
 
 
 def test_zone_from_a_file_is_kept_if_its_key_fits() -> None:
@@ -289,3 +347,46 @@ def test_annotation_can_name_a_later_class_without_quotes() -> None:
 
     assert 'add' in ObjectMachine(Shop()).commands
     assert direct(Shop().add)(Later('a')) == Later('a')
+
+
+@dataclass(frozen=True)
+class Auth:
+    token: str = field(default='', repr=False, compare=False)
+
+
+@dataclass(frozen=True)
+class Bearer(Auth):
+    scope: str = field(default='', repr=False, compare=False)
+
+
+@dataclass
+class Fetch:
+    auth: Auth = Bearer()
+
+
+@pytest.mark.parametrize('auth', [Bearer('abc'), Bearer(scope='all')])
+def test_value_that_only_prints_like_its_default_is_refused(auth: Bearer) -> None:
+    with pytest.raises(InvalidParameters, match='its type must be Auth, not Bearer'):
+        Replica(Fetch).send(Fetch(auth))
+
+
+def test_copy_of_a_default_that_does_not_fit_is_accepted() -> None:
+    assert Replica(Fetch).add(Fetch(Bearer())) == Fetch()
+
+
+class Fetches:
+    @command
+    def make(self) -> Fetch:
+        return Fetch(Bearer('abc'))
+
+
+@pytest.mark.asyncio
+async def test_result_that_prints_like_its_default_fails_from_protocol_version_10_on(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with one_node(fetches := Fetches()):
+        with pytest.raises(ProcessorFailed, match='not Bearer'):
+            await fetches.make()
+    use_protocol(monkeypatch, 9)
+    async with one_node(fetches := Fetches()):
+        assert (await fetches.make()).auth.token == ''

@@ -1,8 +1,10 @@
 """`prepare` and `execute_many` of `Cluster` and `BlockingCluster`."""
 
 import threading
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import repeat
 from typing import assert_type
 
 import pytest
@@ -86,6 +88,43 @@ def test_blocking_call_on_a_stopped_cluster_has_sent_nothing() -> None:
     with blocking_node() as cluster:
         commands = [prepare(cluster.state.take)('apple')]
     with pytest.raises(BulkFailed) as raised:
-        next(cluster.execute_many(commands))
+        cluster.execute_many(commands)
     assert isinstance(raised.value.__cause__, NodeStopped)
     assert (raised.value.unknown, raised.value.unsent) == ([], commands)
+
+
+@pytest.mark.parametrize('collection', [list, tuple, deque])
+def test_blocking_call_applies_a_collection_before_it_returns(collection: type) -> None:
+    with blocking_node() as cluster:
+        call = cluster.execute_many(collection([prepare(cluster.state.take)('apple')] * 3))
+        assert (call.applied, cluster.object().take('apple')) == (3, False)
+        assert [each.result() for each in call] == [True] * 3
+        cluster.execute_many(collection())  # does not warn
+
+
+def test_blocking_call_raises_if_it_applies_only_a_part_of_a_collection() -> None:
+    with blocking_node() as cluster:
+        take = prepare(cluster.state.take)('apple')
+        with pytest.raises(BulkFailed) as raised:
+            cluster.execute_many([take, ('unknown', None), take])
+    assert raised.value.applied == 1
+
+
+@dataclass
+class ProgressBar:
+    """Has `__len__` whatever it wraps, as `tqdm` does."""
+
+    items: Iterator[PreparedCommand[bool]]
+
+    def __iter__(self) -> Iterator[PreparedCommand[bool]]:
+        return self.items
+
+    def __len__(self) -> int:
+        raise TypeError('unknown length')
+
+
+@pytest.mark.parametrize('wrap', [iter, ProgressBar])
+def test_blocking_call_streams_an_input_of_unknown_length(wrap: type) -> None:
+    with blocking_node() as cluster:
+        call = cluster.execute_many(wrap(repeat(prepare(cluster.state.take)('apple'), 50)))
+        assert (next(call).result(), call.applied) == (True, 1)

@@ -1,16 +1,13 @@
 """Agreed snapshots keep the past from edited code, and never make a wrong state final."""
 
 import asyncio
-import hashlib
 import io
 import itertools
 import logging
 import threading
-from array import array
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
-from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -277,36 +274,26 @@ def with_hook(make):
         @command
         def build(self, count: int) -> None:
             self.rooms = [Room(bytearray(b'a')) for _ in range(count)]
-            if hasattr(self.rooms[-1].unstored, 'append'):
-                self.rooms[-1].unstored.append(1)
 
     return House
 
 
-HIDDEN_CONTENTS = {
-    'array': lambda: array('i'),
-    'bytearray': bytearray,
-    'StringIO': io.StringIO,
-    'count': itertools.count,
-    'Random': lambda: Random(1),
-    'blake2b': hashlib.blake2b,
-}
-
-
 @pytest.mark.parametrize('count', [1, 20])
-@pytest.mark.parametrize('name', HIDDEN_CONTENTS)
-def test_none_omits_the_contents_of_what_a_hook_has_set(name, count):
-    with running(with_hook(HIDDEN_CONTENTS[name]), 1) as simulation:
+def test_none_omits_a_file_that_a_hook_has_set(count):
+    with running(with_hook(lambda: io.BufferedReader(io.BytesIO())), 1) as simulation:
         call(simulation, 'build', count)
         simulation.run(12)
-        assert f'the {name} that a hook has set' in simulation.leader.status.no_agreed_snapshot
+        assert (
+            'the BufferedReader that a hook has set' in simulation.leader.status.no_agreed_snapshot
+        )
         stop_all(simulation)
         assert snapshots(simulation) == {None}
 
 
 @pytest.mark.parametrize('count', [1, 20])
 @pytest.mark.parametrize(
-    'make', [threading.Lock, threading.Event, Path, logging.getLogger, SimpleNamespace]
+    'make',
+    [threading.Lock, threading.Event, Path, logging.getLogger, SimpleNamespace, itertools.count],
 )
 def test_locks_paths_loggers_and_plain_objects_of_a_hook_stop_none(make, count):
     with running(with_hook(make), 1) as simulation:

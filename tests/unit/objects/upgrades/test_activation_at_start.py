@@ -1,4 +1,4 @@
-"""A start waits for a due activation. If it cannot, the writes that are reset get a warning."""
+"""A start waits for a due activation. If it cannot, writes to a new field get a warning."""
 
 from dataclasses import dataclass, field
 
@@ -154,7 +154,7 @@ def test_node_of_a_rolling_deployment_does_not_wait():
         node = follower_of(simulation)
         node.restart_with(shop('attribute'))
         started_at = simulation.now
-        node.call(node.machine.sell()).result()
+        node.call(node.machine.reserve(1)).result()
         assert simulation.now - started_at < 1
 
 
@@ -189,41 +189,37 @@ def test_first_call_on_the_files_of_an_earlier_protocol_is_applied(monkeypatch):
 
 # Writes that are reset all the same.
 
-NAMES = {'attribute': "'sold'", 'field': "'is_paid' in 'orders'"}
-
 
 @pytest.mark.parametrize('orders', [0, pytest.param(5000, marks=pytest.mark.more)])
 @pytest.mark.parametrize('cause', ['upgrade', 'take_snapshot'])
-@pytest.mark.parametrize('addition', NAMES)
-def test_discarded_write_is_named_once(addition, cause, orders, caplog):
+def test_discarded_write_to_a_field_is_named_once(cause, orders, caplog):
     with running(shop(), 1) as simulation:
         node = simulation['n1']
         call(simulation, 'reserve', orders)
         call(simulation, 'sell')  # its replay writes the same as the later call
-        node.restart_with(shop(addition), hold=True)
+        node.restart_with(shop('field'), hold=True)
         for _ in range(2):
             node.call(node.machine.sell()).result()
             node.call(getattr(node.node.operations, cause)()).result()
             (warning,) = warnings_in(caplog)
-            assert NAMES[addition] in warning
+            assert "'is_paid' in 'orders'" in warning
 
 
 @pytest.mark.parametrize('flag', ['', 'sold'])
-@pytest.mark.parametrize('addition', NAMES)
-def test_rolling_deployment_warns_unless_the_write_has_a_flag(addition, flag, caplog):
+def test_rolling_deployment_warns_unless_the_write_to_a_field_has_a_flag(flag, caplog):
     with running(shop()) as simulation:
         first = follower_of(simulation)
-        first.restart_with(shop(addition, flag), changes=['sold'])
+        first.restart_with(shop('field', flag), changes=['sold'])
         first.call(first.machine.sell()).result()
         for node in simulation:
             if node is not first:
-                node.restart_with(shop(addition, flag), changes=['sold'])
+                node.restart_with(shop('field', flag), changes=['sold'])
         assert simulation.run_until(lambda: 'sold' in first.status.in_use)
         simulation.run(1)
         assert len(warnings_in(caplog)) == (0 if flag else 1)
 
 
-@pytest.mark.parametrize('addition', NAMES)
+@pytest.mark.parametrize('addition', ['attribute', 'field'])
 def test_writes_of_a_replay_alone_give_no_warning(addition, caplog):
     with running(shop(), 1) as simulation:
         node = simulation['n1']

@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from msgspec import Struct
 
-from consensual import after_migration, command, context, migrate_backup
+from consensual import InvalidParameters, after_migration, command, context, migrate_backup
 from consensual.raft.errors import StorageFailed
 from tests.support.marks import in_virtual_time
 from tests.support.objects.migrating import (
@@ -214,12 +214,24 @@ class Probe:
         return sorted(context().changes & {'old', 'kept', 'done'}), Decimal(1) / 3
 
 
-async def test_only_the_named_flags_stay_and_so_does_the_decimal_context(tmp_path, caplog):
+async def test_flags_are_dropped_only_if_the_call_lists_those_that_stay(tmp_path):
+    async with start(Probe(), changes=['old']) as cluster:
+        await back_up(cluster, tmp_path)
+
+    with pytest.raises(InvalidParameters, match=r"flags 'old'.*changes=\[\]"):
+        migrate(tmp_path, Probe())
+    assert not (tmp_path / 'new.db').exists()
+
+    migrate(tmp_path, Probe(), changes=[])
+    async with restored(tmp_path, Probe()) as cluster:
+        assert (await cluster.state.look())[0] == []
+
+
+async def test_only_the_named_flags_stay_and_so_does_the_decimal_context(tmp_path):
     with localcontext(Context(prec=3)):
         async with start(Probe(), changes=['old', 'kept']) as cluster:
             await back_up(cluster, tmp_path)
     migrate(tmp_path, Probe(), changes=['kept'], retired=['done'])
-    assert "does not include the feature flags 'old'." in caplog.text
     async with restored(tmp_path, Probe(), changes=['kept'], retired=['done']) as cluster:
         assert await cluster.state.look() == (['done', 'kept'], Decimal('0.333'))
 

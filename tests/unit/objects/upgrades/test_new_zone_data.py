@@ -53,6 +53,10 @@ def update(tmp_path, caplog):
         yield restart
 
 
+def refused(simulation):
+    return [it for it in simulation if 'zone data has changed' in (it.status.failure or '')]
+
+
 def verify(node):
     return node.call(node.cluster.verify()).result()
 
@@ -71,19 +75,24 @@ def test_result_is_compared_without_the_offset(
             simulation.run(4)
         update(simulation)
         assert ("'repeat'" in caplog.text) == differs
+        assert bool(refused(simulation)) == differs
+        if differs:
+            return
         (result,) = call(simulation, 'repeat', winter_morning(), 1)
         assert result.isoformat() == '2037-12-15T09:00:00-07:00'
 
 
-@pytest.mark.parametrize(('protocol', 'agreeing'), [(8, 2), (9, 3)])
-def test_state_is_compared_without_the_offset(protocol, agreeing, update, monkeypatch):
+@pytest.mark.parametrize(('protocol', 'differing'), [(8, 2), (9, 0)])
+def test_state_is_compared_without_the_offset(protocol, differing, update, monkeypatch):
     """One node restores the timer with its old offset, while the others set it again."""
     use_protocol(monkeypatch, protocol)
     with running(Clinic) as simulation:
         call(simulation, 'remind', winter_morning())
         simulation.leader.take_snapshot().result()
         update(simulation)
-        assert len(verify(simulation.leader).agreeing) == agreeing
+        assert len(refused(simulation)) == differing
+        if not differing:
+            assert len(verify(simulation.leader).agreeing) == 3
 
 
 def test_nodes_agree_on_a_snapshot_despite_the_offset(update):
@@ -98,11 +107,10 @@ def test_nodes_agree_on_a_snapshot_despite_the_offset(update):
 def test_command_that_computes_with_the_offset_is_detected(update):
     with running(Clinic) as simulation:
         call(simulation, 'compute', winter_morning())
-        simulation.leader.take_snapshot().result()
+        witness = simulation.leader
+        witness.take_snapshot().result()
         update(simulation)
-        verification = verify(simulation.leader)
-        assert len(verification.differing) == 1
-        assert 'tzdata' in verification.advice
+        assert refused(simulation) == [node for node in simulation if node is not witness]
 
 
 def digest_of(state):

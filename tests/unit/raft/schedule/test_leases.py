@@ -55,7 +55,7 @@ async def test_handler_that_raises_at_the_end_of_a_lease_does_not_keep_others_fr
 async def test_handler_that_is_not_active_does_not_run_at_the_end_of_a_lease() -> None:
     calls: list[Any] = []
     async with agendas() as cluster:
-        new = {'new': CommandHandler(calls.append, at_lease_end=True)}
+        new = {'new': CommandHandler(lambda lease: calls.append(lease), at_lease_end=True)}  # noqa: PLW0108
         async with cluster.recover('c', processors=new).lease():
             pass
         assert (len(cluster.machines['c'].ended), calls) == (2, [])

@@ -213,7 +213,7 @@ async def test_timer_that_could_stop_a_node_is_not_set(
 async def test_timer_gets_the_defaults_and_the_schema_of_the_entry_that_sets_it() -> None:
     calls: list[Any] = []
     handler = CommandHandler(
-        calls.append,
+        lambda value: calls.append(value),  # noqa: PLW0108 - a list's own method is refused
         complete=lambda text: f'[{text},\n"default"]',
         narrow=lambda text, _: f'[{text}, "downgraded"]',
     )

@@ -32,7 +32,8 @@ class Second:
     def add(self, amount: int, times: int = 1) -> int:
         if amount < 0:
             raise ValueError('the amount is negative')
-        self.amounts.append(amount)
+        if times != 1:  # no caller can pass that before the activation
+            self.amounts.append(amount)
         self.total += amount * times
         return self.total
 

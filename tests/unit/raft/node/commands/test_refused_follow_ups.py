@@ -1,61 +1,53 @@
-"""A processor may ignore the error text of a refused call, so the node logs the refusal."""
+"""A processor cannot `enqueue` a follow-up command. Its caller learns that, and a timer works."""
 
 import asyncio
 
 import pytest
 
+from consensual.raft import RELEASE
+from consensual.raft.errors import ProcessorFailed
 from tests.support.cluster import NodeCluster
+from tests.support.ledger import probe
 from tests.support.marks import in_virtual_time
+from tests.support.objects.clusters import use_protocol
 
 pytestmark = in_virtual_time
 
 
-def refusals_in(caplog: pytest.LogCaptureFixture) -> list[str]:
-    return [text for text in caplog.messages if 'running processor' in text]
-
-
 @pytest.mark.parametrize('wrap', [lambda call: call, asyncio.create_task], ids=['direct', 'task'])
-async def test_refused_enqueue_returns_text_and_is_logged_once(wrap, caplog):
+async def test_refused_enqueue_fails_the_command(wrap):
     async def order(item):
-        return await wrap(cluster['a'].enqueue('ship', item))
+        await wrap(cluster['a'].enqueue('ship', item))
 
     async with NodeCluster('a', processors={'order': order, 'ship': str}) as cluster:
-        for item in 'tea', 'milk':
-            assert 'inside a processor' in await cluster['a'].execute('order', item)
-    (warning,) = refusals_in(caplog)
-    assert 'context.call_later(0, action, parameters)' in warning
+        with pytest.raises(ProcessorFailed, match=r'call context\.call_later'):
+            await cluster['a'].execute('order', 'tea')
 
 
-async def test_refused_membership_change_is_logged_and_works_outside(caplog):
-    async def invite(url):
-        await cluster['a'].attach_nodes([url])
+async def test_earlier_protocol_returns_the_refusal_as_text(monkeypatch):
+    """Its logs were written by processors that continued after the refusal."""
 
-    async with NodeCluster('a', idle='b', processors={'invite': invite}) as cluster:
-        await cluster['a'].execute('invite', 'memory://b')
-        assert await cluster['a'].attach_nodes(['memory://b']) is None
-    (warning,) = refusals_in(caplog)
-    assert 'attach_nodes()' in warning
+    async def order(item):
+        return await cluster['a'].enqueue('ship', item)
+
+    use_protocol(monkeypatch, 9)
+    async with NodeCluster('a', processors={'order': order, 'ship': str}) as cluster:
+        assert (await cluster['a'].execute('order', 'tea')).startswith('execute inside a processor')
 
 
-async def test_follow_up_by_timer_runs_once_on_each_node(caplog):
+async def test_follow_up_by_timer_runs_once_on_each_node():
     shipped = []
 
     def order(item, *, context):
         context.call_later(0, 'ship', item)
 
-    async with NodeCluster(processors={'order': order, 'ship': shipped.append}) as cluster:
+    async with NodeCluster(processors={'order': order, 'ship': probe(shipped)}) as cluster:
         await cluster['b'].execute('order', 'tea')
         await asyncio.sleep(2)
-    assert (shipped, refusals_in(caplog)) == (['tea'] * 3, [])
+    assert shipped == ['tea'] * 3
 
 
-async def test_other_errors_of_enqueue_are_not_logged(caplog):
-    async with NodeCluster('a') as cluster:
-        assert await cluster['a'].enqueue('unknown') is not None
-    assert refusals_in(caplog) == []
-
-
-async def test_follow_up_behind_a_flag_does_not_run_for_replayed_commands():
+async def test_follow_up_behind_a_flag_does_not_run_for_replayed_commands(monkeypatch):
     shipped = []
 
     async def old_order(item):
@@ -65,10 +57,12 @@ async def test_follow_up_behind_a_flag_does_not_run_for_replayed_commands():
         if 'follow-up' in context.changes:
             context.call_later(0, 'ship', item)
 
-    async with NodeCluster('a', processors={'order': old_order, 'ship': shipped.append}) as cluster:
+    use_protocol(monkeypatch, 9)
+    async with NodeCluster('a', processors={'order': old_order, 'ship': probe(shipped)}) as cluster:
         await cluster['a'].execute('order', 'tea')
         await cluster['a'].stop()
-        processors = {'order': order, 'ship': shipped.append}
+        use_protocol(monkeypatch, RELEASE)
+        processors = {'order': order, 'ship': probe(shipped)}
         node = cluster.recover('a', processors=processors, changes=['follow-up'])
         await node.operations.upgrade()
         await node.execute('order', 'milk')

@@ -1,14 +1,19 @@
 """A result that leaves the node as JSON arrives whole, or the call fails."""
 
+import asyncio
+from collections import defaultdict
 from dataclasses import dataclass
 from datetime import date
+from enum import Enum
 from math import inf, nan
-from typing import Any
+from typing import Any, NamedTuple
 
+import attrs
 import pytest
-from msgspec import Raw, json
+from msgspec import Raw, Struct, json
 from yarl import URL
 
+from consensual import Node
 from consensual.raft.commands.results import encode_result
 from consensual.raft.errors import ConsensualError
 from tests.support.cluster import NodeCluster
@@ -67,3 +72,111 @@ async def test_watch_fails_if_json_would_change_its_result() -> None:
         assert await cluster['a'].query('stock') == {7: 3}
         with pytest.raises(ConsensualError, match='has the key 7'):
             await anext(cluster['a'].watch_query('stock'))
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize('is_async', [False, True])
+@pytest.mark.parametrize(
+    'wrap',
+    [
+        lambda sizes: sizes,
+        lambda sizes: {'sizes': sizes},
+        lambda sizes: [(1, sizes)],
+        lambda sizes: Order(DAY, sizes),
+    ],
+    ids=['list', 'in a dict', 'in a row', 'in a record'],
+)
+async def test_later_command_does_not_change_a_result(wrap: Any, is_async: bool) -> None:
+    sizes = []
+
+    def add(size):
+        sizes.append(size)
+        return wrap(sizes)
+
+    async def add_async(size):
+        return add(size)
+
+    url = 'memory://results'
+    async with Node.from_url(url, processors={'add': add_async if is_async else add}) as node:
+        await node.solo()
+        results = await asyncio.gather(node.execute('add', 1), node.execute('add', 2))
+
+    assert results == [wrap([1]), wrap([1, 2])]
+
+
+class Price(Struct):
+    cents: int
+    notes: list[str]
+
+    def __post_init__(self):
+        self.cents *= 100
+
+
+class Row(NamedTuple):
+    item: Any
+
+
+@dataclass(slots=True, frozen=True)
+class Slotted:
+    item: Any
+
+
+@attrs.frozen
+class Attrs:
+    item: Any
+
+
+class Items(list):
+    pass
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize(
+    'wrap',
+    [
+        lambda price: price,
+        lambda price: defaultdict(list, a=price),
+        lambda price: Items([price]),
+        Row,
+        Slotted,
+        Attrs,
+    ],
+    ids=['alone', 'defaultdict', 'subclass of list', 'NamedTuple', 'slots', 'attrs'],
+)
+async def test_result_is_copied_without_running_its_hook_again(wrap: Any) -> None:
+    price = Price(3, [])
+    processors = {'get': lambda _: wrap(price)}
+    async with Node.from_url('memory://results', processors=processors) as node:
+        await node.solo()
+        result = await node.execute('get')
+    price.notes.append('later')
+
+    assert (type(result), result) == (type(wrap(price)), wrap(Price(3, [])))
+
+
+@dataclass(frozen=True)
+class Limits:
+    size: int
+
+
+class Plan(Limits, Enum):
+    FREE = 1
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_enum_member_with_fields_stays_the_same_object() -> None:
+    async with Node.from_url('memory://results', processors={'get': lambda _: Plan.FREE}) as node:
+        await node.solo()
+        assert await node.execute('get') is Plan.FREE
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+async def test_result_that_cannot_leave_the_process_is_not_copied() -> None:
+    result = [asyncio.Event()]
+    async with Node.from_url('memory://results', processors={'get': lambda _: result}) as node:
+        await node.solo()
+        assert await node.execute('get') is result

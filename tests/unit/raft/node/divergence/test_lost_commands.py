@@ -1,13 +1,14 @@
-"""A node on which a command fails that had succeeded keeps its log, and reports a problem."""
+"""A node on which a command fails that had succeeded keeps its log, and serves no results."""
 
 import asyncio
 
 import pytest
 
-from consensual.raft.driver.apply.failures import LIMIT, Failures
+from consensual.raft import MessageKind
+from consensual.raft.driver.apply.failures import LIMIT, Failures, changed_state
 from consensual.raft.driver.checks.divergence import INTERVAL
-from consensual.raft.errors import ProcessorFailed, SnapshotFailed
-from tests.support.cluster import NodeCluster, join
+from consensual.raft.errors import AlreadyMember, Overloaded, ProcessorFailed, SnapshotFailed
+from tests.support.cluster import NodeCluster, cut, delay, join, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
 from tests.support.objects.clusters import use_protocol
 from tests.unit.raft.node.diverging import NOTICED
@@ -41,9 +42,10 @@ async def test_single_node_keeps_the_log_of_a_command_that_fails_after_a_restart
         await restart(cluster, {'a': Guests('y')}, snapshot_every=1)
         (report,) = reports(cluster['a'])
         assert 'MemoryError' in report
-        for capture in cluster['a'].operations.take_snapshot, cluster['a'].operations.back_up:
-            with pytest.raises(SnapshotFailed, match='snapshot --accept'):
-                await capture()
+        with pytest.raises(SnapshotFailed, match='snapshot --accept'):
+            await cluster['a'].operations.take_snapshot()
+        with pytest.raises(Overloaded, match='snapshot --accept'):
+            await cluster['a'].operations.back_up()
         await restart(cluster, {'a': Guests()})
         assert (await cluster['a'].query('names'), reports(cluster['a'])) == ([*'xyz'], [])
 
@@ -63,10 +65,145 @@ async def test_three_nodes_keep_their_logs_and_stop_no_right_one(bad):
         await asyncio.sleep(NOTICED)
         assert cluster['c'].status.failure is None
         await restart(cluster, {name: Guests() for name in 'abc'})
-        # If no majority shares its failure, `a` is in doubt, and has refused the last commands.
-        expected = [*'xyz'] if bad == 'xyz' else [*'xyzxx']
+        for name in 'abc':  # `a` has refused the last commands
+            assert await cluster[name].query('names') == [*'xyz']
+
+
+class PickyGuests(Guests):
+    """Raises an ordinary exception. After a `MemoryError`, a follower writes the record itself."""
+
+    def add(self, name):
+        if name in self.bad:
+            raise ValueError
+        return super().add(name)
+
+
+class PlainGuests(PickyGuests):
+    """Has no snapshots, so its state cannot be compared."""
+
+    snapshot = restore = None
+
+
+class Greeter(Guests):
+    """Raises for the names in `bad` only after it has stored them, which is harmless."""
+
+    def add(self, name):
+        self.names.append(name)
+        if name in self.bad:
+            raise ConnectionResetError
+
+
+async def assert_refuses(node):
+    for call in (
+        node.query('names'),
+        node.query('names', consistency='local'),
+        node.execute('add', 'z'),
+    ):
+        with pytest.raises(Overloaded, match=r"'add'.*originally succeeded.*restart.*accept_state"):
+            await call
+
+
+@pytest.mark.parametrize('machine', [Guests, PlainGuests])
+@pytest.mark.parametrize('names', ['a', 'abc'])
+async def test_node_that_has_lost_a_write_in_its_replay_serves_nothing(names, machine, caplog):
+    async with NodeCluster('', heartbeat=0.4) as cluster:
+        await form(cluster, names)
+        await cluster['a'].execute('add', 'x')
+        await restart(cluster, {name: machine('x') for name in names})
+        for name in names:
+            await assert_refuses(cluster[name])
+            assert [problem.kind for problem in cluster[name].problems()] == ['replay']
+        assert [record.levelname for record in caplog.records].count('ERROR') == len(names)
+
+
+@pytest.mark.parametrize('machine', [Guests, PlainGuests])
+async def test_solo_at_each_start_neither_fails_nor_accepts_a_lost_write(machine):
+    async with NodeCluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'a')
+        await cluster['a'].execute('add', 'x')
+        await asyncio.sleep(NOTICED)
+        node = cluster.recover('a', state_machine=machine('x'))
+        for _ in 'before the replay', 'after it':
+            await node.operations.solo()
+            await assert_refuses(node)
+        await node.operations.accept_state()
+        assert await node.query('names') == []
+
+
+async def test_majority_that_has_lost_a_write_without_a_restart_serves_nothing():
+    async with NodeCluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'a')
+        for name in 'bc':
+            cluster.make(name, state_machine=PickyGuests('x'))
+        await cluster['a'].operations.attach_nodes(urls_of('bc'))
+        await cluster['a'].execute('add', 'x')
+        await asyncio.sleep(NOTICED)
+        await assert_refuses(cluster['b'])
+        assert await cluster['a'].query('names') == ['x']
+
+        await cluster['c'].operations.solo()
+        await assert_refuses(cluster['c'])
+
+
+@pytest.mark.parametrize('when', ['call', 'replay'])
+async def test_harmless_error_of_a_majority_is_settled_by_a_comparison(when, caplog):
+    async with NodeCluster('', heartbeat=0.4) as cluster:
+        PausableExecutor()
         for name in 'abc':
-            assert await cluster[name].query('names') == expected
+            is_bad = name != 'a' and when == 'call'
+            cluster.make(name, state_machine=Greeter('x' if is_bad else ''))
+        await join(cluster, 'abc')
+        await cluster['a'].execute('add', 'x')
+        if when == 'replay':
+            await restart(cluster, {name: Greeter('x') for name in 'bc'})
+        await asyncio.sleep(NOTICED)
+        assert (await cluster['b'].query('names'), cluster['b'].problems()) == (['x'], [])
+        assert ('serves no reads' in caplog.text) == (when == 'replay')
+
+
+async def test_plain_node_with_a_local_error_serves_again_after_solo():
+    async with NodeCluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'a')
+        node = cluster.make('b', state_machine=PlainGuests('x'))
+        await cluster['a'].operations.attach_nodes([node.url])
+        await cluster['a'].execute('add', 'x')
+        await cluster.until(lambda: reports(node))
+        await node.operations.solo()
+        assert (await node.execute('add', 'y'), reports(node)) == ('welcome', [])
+
+
+async def test_node_in_doubt_waits_for_its_removal_before_a_reset():
+    async with NodeCluster('', heartbeat=0.4) as cluster:
+        await form(cluster, 'ab')
+        node = cluster.make('c', state_machine=PlainGuests('x'))
+        await cluster['a'].operations.attach_nodes([node.url])
+        await cluster['a'].execute('add', 'x')
+        await cluster.until(lambda: reports(node))
+        with pytest.raises(AlreadyMember, match=r'leave\(\)$'):
+            await node.operations.reset()
+        cluster.network.add(delay(0.2), receiver='c')
+        await cluster['a'].operations.detach_nodes([node.url])
+        await node.operations.reset()
+        assert reports(node) == []
+
+
+async def test_comparison_does_not_acquit_a_node_of_a_later_loss():
+    failures = Failures()
+    for index in 1, 3:
+        failures.add(index, 'add', ValueError())
+    failures.check(Failures().record(3))
+    failures.acquit(2)
+    assert failures.lost_write is not None
+    failures.acquit(3)
+    assert failures.lost_write is None
+
+
+async def test_lost_write_is_reported_beside_an_earlier_mismatch():
+    failures = Failures()
+    failures.report(changed_state(1, was_voter=True))
+    failures.add(2, 'add', ValueError())
+    failures.check(Failures().record(2))
+    assert failures.lost_write is not None
 
 
 async def test_commands_right_after_a_snapshot_have_a_record():
@@ -98,7 +235,7 @@ async def test_command_that_runs_while_a_record_is_written_gets_the_next_one():
         await asyncio.sleep(INTERVAL - 0.005)
         await cluster['a'].execute('slowly', 'y')
         await restart(cluster, {'a': Guests('y')})
-        assert reports(cluster['a'])
+        assert any('originally succeeded' in report for report in reports(cluster['a']))
 
 
 async def test_operator_accepts_the_state_for_good():
@@ -151,6 +288,8 @@ async def test_node_compacts_its_log_again_once_its_state_is_replaced(cure):
         node = cluster.make('r', state_machine=guests)
         await node.start()
         guests.names = ['x']  # with a different state, the node would stop
+        # A comparison would find the states equal, and end the problem.
+        cluster.network.add(cut, sender='r', kinds=[MessageKind.GET_REPORT])
         await cluster['a'].operations.attach_nodes([node.url], voter=False)
         await cluster.until(lambda: reports(node))
         if cure == 'reset':
@@ -163,7 +302,9 @@ async def test_node_compacts_its_log_again_once_its_state_is_replaced(cure):
             for _ in range(25):
                 await cluster['a'].execute('add', 'y')
             await cluster['a'].operations.take_snapshot()
+            assert reports(node)
             cluster.network.heal()
+            await cluster.until(lambda: node.status.snapshot_index)
         await node.execute('add', 'z')
         await node.operations.take_snapshot()
         assert reports(node) == []

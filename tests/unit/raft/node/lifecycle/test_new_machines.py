@@ -1,5 +1,6 @@
 """A node refuses a state machine that is reused, is filled, or leaves its processors behind."""
 
+from collections import Counter, deque
 from collections.abc import Callable
 from functools import wraps
 from typing import Any
@@ -210,3 +211,45 @@ async def test_restore_may_rebuild_a_facade_and_the_queries() -> None:
     machine.processors['other'] = machine.facade.say
     await restart_from_a_snapshot(machine)
     assert machine.words == ['x', 'y']
+
+
+# `processors=` beside a machine with snapshots.
+
+
+@pytest.mark.parametrize(
+    'processor',
+    [[].append, set().add, deque().appendleft, Counter().update, CommandHandler({}.update)],
+    ids=['list', 'set', 'deque', 'subclass', 'handler'],
+)
+async def test_processor_that_writes_outside_the_snapshot_is_refused(
+    processor: Any,
+) -> None:
+    with pytest.raises(InvalidParameters, match=r"'note' writes to a \w+ outside the state"):
+        make_node(Words(), processors={'note': processor})
+
+
+async def test_processor_may_write_where_a_snapshot_can_reach() -> None:
+    captured: list[str] = []
+
+    class Shelves(Words):
+        def snapshot(self) -> Any:
+            return [self.rows, captured]
+
+    machine = Shelves()
+    machine.rows = {'top': [[]]}
+    processors = {'nested': machine.rows['top'][0].append, 'captured': captured.append}
+    assert processors.keys() < make_node(machine, processors=processors).processors.keys()
+
+
+async def test_processor_may_read_outside_the_machine() -> None:
+    assert 'rate' in make_node(Words(), processors={'rate': {'EUR': 1}.get}).processors
+
+
+async def test_processor_may_write_outside_a_machine_without_snapshots() -> None:
+    assert 'note' in make_node(Slots(), processors={'note': [].append}).processors
+
+
+async def test_machine_is_trusted_with_its_own_processors() -> None:
+    machine = Words()
+    machine.processors['note'] = [].append
+    assert 'note' in make_node(machine).processors

@@ -220,6 +220,101 @@ async def test_single_node_ignores_a_peer_that_it_has_left_on_purpose(how):
         assert await (await restart(cluster, 'a', 'ab')).execute('add', 1) == 1
 
 
+# A member that has lost its data, and calls `solo`.
+
+
+async def solo_without_data(cluster, name):
+    node = await start_empty(cluster, name)
+    await node.operations.solo()
+    await asyncio.sleep(LONG)
+    return node
+
+
+@pytest.mark.parametrize('restarts', [False, True], ids=['first start', 'solo at the next start'])
+async def test_second_cluster_refuses_calls_until_the_first_detaches_its_address(restarts):
+    async with NodeCluster('abc') as cluster:
+        c = await solo_without_data(cluster, 'c')
+        if restarts:
+            c = await restart(cluster, 'c')
+            await c.operations.solo()
+            await asyncio.sleep(LONG)
+        for call in c.execute('add', 1), c.ensure_linearizable():
+            with pytest.raises(NotMember, match=r'second cluster.*of a.*without solo.*detach'):
+                await call
+        assert [problem.kind for problem in c.problems()] == ['split']
+        assert c.client_sessions.is_stuck
+
+        await cluster['a'].operations.detach_nodes(urls_of('c'))
+        await cluster.until(lambda: not c.problems())
+        assert await c.execute('add', 1) == 1
+
+
+async def test_second_cluster_of_plain_processors_enqueues_nothing():
+    said = []
+    async with NodeCluster('abc') as cluster:
+        cluster.crash('c')
+        c = cluster.make('c', state_machine=None, processors={'say': said.append})
+        await c.operations.solo()
+        await asyncio.sleep(LONG)
+        assert 'second cluster' in await c.enqueue('say', 1)
+        assert said == []
+
+
+async def test_second_cluster_is_forgotten_by_a_restart_without_files():
+    async with NodeCluster('abc') as cluster:
+        await cluster['a'].execute('add', 1)
+        await solo_without_data(cluster, 'c')
+        c = await start_empty(cluster, 'c')
+        await asyncio.sleep(LONG)
+        assert await c.execute('add', 2) == 2
+
+
+async def test_second_cluster_rejoins_without_a_restart():
+    async with NodeCluster('abc') as cluster:
+        await cluster['a'].execute('add', 1)
+        c = await solo_without_data(cluster, 'c')
+        await c.operations.leave()
+        with pytest.raises(NotMember, match='is not a member of a cluster'):
+            await c.execute('add', 2)
+        await c.operations.reset()
+        await cluster.until(lambda: c.status.cluster_id and c.status.stable)
+        assert (await c.execute('add', 2), c.problems()) == (2, [])
+
+
+async def test_single_node_serves_after_a_stop_if_the_first_cluster_is_gone():
+    async with NodeCluster('abc') as cluster:
+        c = await solo_without_data(cluster, 'c')
+        await c.stop()
+        for name in 'ab':
+            cluster.crash(name)
+        await c.start()
+        assert await c.execute('add', 1) == 1
+
+
+async def test_single_node_serves_if_the_first_cluster_has_no_majority():
+    async with NodeCluster('ab') as cluster:
+        b = await start_empty(cluster, 'b')
+        await b.operations.solo()
+        for count in range(1, 30):
+            assert await b.execute('add', 1) == count
+            await asyncio.sleep(HEARTBEAT)
+
+
+async def test_node_that_has_left_with_its_data_keeps_serving():
+    async with NodeCluster('abc') as cluster:
+        await cluster['c'].operations.solo()
+        await cluster.until(cluster['c'].problems)
+        assert await cluster['c'].execute('add', 1) == 1
+
+
+async def test_larger_cluster_keeps_serving_at_a_reused_address():
+    async with NodeCluster('abc', idle='d') as cluster:
+        c = await solo_without_data(cluster, 'c')
+        await c.operations.attach_nodes(urls_of('d'))
+        assert await c.execute('add', 1) == 1
+        assert 'split' in [problem.kind for problem in c.problems()]
+
+
 # The wait before a cluster is created.
 
 

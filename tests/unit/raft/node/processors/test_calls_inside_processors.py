@@ -23,20 +23,13 @@ CALLS: dict[str, Callable[[Node], Awaitable[Any]]] = {
     'query': lambda node: node.query('entries'),
     'take_snapshot': lambda node: node.take_snapshot(),
     'stop': lambda node: node.stop(),
-    'enqueue': lambda node: raise_text(node.enqueue('call', None)),
-    'solo': lambda node: raise_text(node.solo()),
-    'attach_nodes': lambda node: raise_text(node.attach_nodes([url_of('z')])),
-    'detach_nodes': lambda node: raise_text(node.detach_nodes([url_of('b')])),
-    'detach': lambda node: raise_text(node.detach()),
-    'transfer_leadership': lambda node: raise_text(node.transfer_leadership()),
+    'enqueue': lambda node: node.enqueue('call', None),
+    'solo': lambda node: node.solo(),
+    'attach_nodes': lambda node: node.attach_nodes([url_of('z')]),
+    'detach_nodes': lambda node: node.detach_nodes([url_of('b')]),
+    'detach': lambda node: node.detach(),
+    'transfer_leadership': lambda node: node.transfer_leadership(),
 }
-
-
-async def raise_text(call: Awaitable[Any]) -> None:
-    """Raise the error text that a call returns."""
-    text = await call
-    assert 'processor' in text
-    raise WaitingInsideProcessor(text)
 
 
 @pytest.mark.parametrize('name', CALLS)

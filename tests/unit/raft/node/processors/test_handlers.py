@@ -7,7 +7,7 @@ import pytest
 
 from consensual.machines import KeyValueStore
 from consensual.raft import CommandHandler
-from consensual.raft.errors import NotInUse, TooLarge, UnknownAction
+from consensual.raft.errors import InvalidParameters, NotInUse, TooLarge, UnknownAction
 from tests.support.cluster import NodeCluster, join
 from tests.support.marks import in_virtual_time
 
@@ -18,11 +18,22 @@ def refuse(*_: Any) -> None:
     raise PermissionError
 
 
-@pytest.mark.parametrize('name', ['check', 'complete', 'empty', 'narrow', 'release', 'size_limit'])
+@pytest.mark.parametrize('name', ['complete', 'empty', 'narrow', 'release', 'size_limit'])
 async def test_method_of_a_callable_object_is_not_an_option(name):
     processor = type('Job', (), {'__call__': lambda _, value: [value], name: refuse})()
     async with NodeCluster('ab', processors={'go': processor}) as cluster:
         assert await cluster['b'].execute('go') == [None]
+
+
+async def test_callable_object_with_a_check_method_must_be_wrapped():
+    job = type('Job', (), {'__call__': lambda _, value: [value], 'check': refuse})()
+    with pytest.raises(InvalidParameters, match=r'Pass CommandHandler\(handler\)'):
+        NodeCluster().make('a', processors={'go': job})
+    processors = {'go': CommandHandler(job), 'stop': CommandHandler(job, check=job.check)}
+    async with NodeCluster('a', processors=processors) as cluster:
+        assert await cluster['a'].execute('go') == [None]
+        with pytest.raises(PermissionError):
+            await cluster['a'].execute('stop')
 
 
 @pytest.mark.parametrize('shape', [(3, 3), 'round', property(refuse)])

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from consensual.raft import MessageKind, Node, ReceiverUnavailable, communication
-from consensual.raft.errors import AlreadyMember, InvalidParameters, NodeNotEmpty
+from consensual.raft.errors import AlreadyMember, InvalidParameters, NodeNotEmpty, Overloaded
 from tests.support.cluster import NodeCluster, delay, url_of, urls_of
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.limits import set_limits
@@ -202,7 +202,9 @@ async def test_command_that_failed_only_on_this_node_stays_reported():
         await cluster.until(lambda: a.status.commit_index > index)  # the record of its success
         await cluster.add('a', NUMBERS)
         await cluster.interrupt(a.status.commit_index)
-        await cluster.attach()
+        with pytest.raises(Overloaded, match='originally succeeded'):
+            await cluster.attach()
+        await cluster.until(lambda: cluster['b'].status.applied_index == a.status.commit_index)
         assert cluster.problems('b') == ['replay']
 
 
@@ -253,14 +255,16 @@ async def test_learner_that_has_applied_no_command_can_join_any_cluster():
 
 
 @pytest.mark.parametrize('own', [[], [*range(200, 220)]], ids=['shorter', 'longer'])
-async def test_other_history_is_replayed_and_reported_until_a_reset(own, caplog):
+async def test_other_history_is_replayed_but_not_served_until_a_reset(own, caplog):
     async with Joins() as cluster:
         b, lost = cluster['b'], [*range(100, 110)]
         await cluster.fork()
         await cluster.add('a', lost)
         await cluster.add('c', own)
         await cluster.interrupt(cluster['a'].status.commit_index)
-        await cluster.attach(by='c')
+        with pytest.raises(Overloaded, match=r'different history.*reset\(cleared=True\)'):
+            await cluster.attach(by='c')
+        await cluster.until(lambda: b.status.applied_index == cluster['c'].status.commit_index)
         assert cluster.seen('b') == NUMBERS + lost + NUMBERS + own
         (problem,) = (it for it in b.problems() if it.kind == 'history')
         errors = [it.getMessage() for it in caplog.records if it.levelno == logging.ERROR]
@@ -271,14 +275,25 @@ async def test_other_history_is_replayed_and_reported_until_a_reset(own, caplog)
         assert cluster.problems('b') == ['history']
         await b.operations.reset(cleared=True)
         assert cluster.problems('b') == []
+        await cluster.attach(by='c')
 
 
 async def test_state_machine_beside_processors_is_reset_for_another_history():
     async with Joins(beside_a_machine) as cluster:
         await cluster.interrupt()
         await cluster['b'].operations.solo()
-        await cluster.add('b', [100])
-        assert (cluster.seen('b'), cluster.problems('b')) == ([100], ['history'])
+        assert (cluster.seen('b'), cluster.problems('b')) == ([], ['history'])
+
+
+async def test_user_accepts_the_state_of_two_histories():
+    async with Joins() as cluster:
+        await cluster.interrupt()
+        await cluster['b'].operations.solo()
+        with pytest.raises(Overloaded, match='accept_state'):
+            await cluster.add('b', [100])
+        await cluster['b'].operations.accept_state()
+        await cluster.add('b', [101])
+        assert (cluster.seen('b')[-1], cluster.problems('b')) == (101, [])
 
 
 async def test_voter_with_an_old_copy_skips_what_it_has_replayed():

@@ -1,0 +1,109 @@
+"""Keeps a node from acknowledging writes to an attribute that its activation will reset.
+
+The state machine reports a command once it has made such a write, also in a replay. The node holds
+back its results, and asks the voters for their versions:
+
+    a majority lacks the attribute   the node stops, which halts the rollout at its first node
+    otherwise, as under `hold`       the node refuses that command until the activation
+
+So a stop never costs the quorum. In the second case, the calls that are already in the log cannot
+be refused: nothing shows that a command writes there until it has run. They get a warning.
+"""
+
+from asyncio import Task, sleep
+
+from consensual.raft.commands.conditional import quote_action
+from consensual.raft.driver.apply.component import Component
+from consensual.raft.driver.apply.doubts import Doubt
+from consensual.raft.driver.edits import refusals
+from consensual.raft.driver.edits.witnesses import Poll, Witnesses
+from consensual.raft.driver.requests.command_check import CommandCheck, lacks_attribute
+from consensual.raft.driver.runtime.runtime import RaftRuntime
+from consensual.raft.errors import ConsensualError
+from consensual.raft.interfaces import InactiveWrite
+
+CHECK = 'inactive writes'
+"""The name of this check in `Applier.doubts`."""
+
+_UNDECIDED = Doubt('a command has written to a new attribute, so this node is polling the voters')
+
+
+class InactiveWriteCheck(Component):
+    """Stops the node, or has it refuse a command, if that command writes to a new attribute."""
+
+    def __init__(self, runtime: RaftRuntime, witnesses: Witnesses, check: CommandCheck) -> None:
+        self._runtime = runtime
+        self._applier = runtime.applier
+        self._witnesses = witnesses
+        self._check = check
+        # Each write, with whether it came from a replay. It counts once in and once after a replay.
+        self._seen: set[tuple[InactiveWrite, bool]] = set()
+        self._undecided: list[tuple[InactiveWrite, bool]] = []
+        self._task: Task[None] | None = None
+        self._is_stopped = False
+
+    def start(self) -> None:
+        """Begin to listen to the state machine. Call this before the first turn."""
+        self._applier.machine.hooks.watch_inactive_writes(self._note)
+        if not self._undecided:
+            self._applier.trust(CHECK)  # this process may have been stopped during the check
+
+    def _note(self, write: InactiveWrite) -> None:
+        finding = write, self._runtime.is_applying_old_entry()
+        if finding in self._seen:
+            return
+        self._seen.add(finding)
+        self._check.refuse_until_active(write)
+        if not self._is_inactive(write):  # a replay from before the activation
+            return
+        self._undecided.append(finding)
+        self._applier.suspect(CHECK, _UNDECIDED)
+        if not self._is_stopped and (self._task is None or self._task.done()):
+            self._task = self._runtime.loop.create_task(self._decide_all())
+
+    def _is_inactive(self, write: InactiveWrite) -> bool:
+        return lacks_attribute(self._runtime.state.latest_configuration.change.program, write)
+
+    async def _decide_all(self) -> None:
+        await sleep(0)  # an eager task would otherwise begin inside the command
+        while self._undecided:
+            poll = await self._witnesses.poll()
+            if not poll.is_majority(len(poll.replies) + poll.is_from_voter):
+                await sleep(self._runtime.settings.heartbeat)
+                continue
+            findings, self._undecided = self._undecided, []
+            for write, is_replayed in findings:
+                if self._is_lacked_by_majority(write, poll):
+                    error = refusals.refuse_inactive_write(self._runtime.address, write)
+                    self._applier.fatal_error = error
+                    self._runtime.fail(error)
+                    return
+                if not is_replayed:
+                    self._warn(write)
+        self._applier.trust(CHECK)
+
+    @staticmethod
+    def _is_lacked_by_majority(write: InactiveWrite, poll: Poll) -> bool:
+        reports = poll.replies.values()
+        return poll.is_majority(sum(lacks_attribute(it.program, write) for it in reports))
+
+    def _warn(self, write: InactiveWrite) -> None:
+        self._runtime.logger.warning(
+            '%s refuses %s until the attribute %r is active, because what it has written there '
+            'will be discarded. Put that write behind a flag in `changes`; see "Add something" in '
+            'the manual',
+            self._runtime.state.id,
+            quote_action(write.command),
+            write.path,
+        )
+
+    def was_reset(self) -> None:
+        """Forget the writes, because the node's log and state were erased."""
+        self._seen.clear()
+        self._undecided.clear()
+
+    def handle_stop(self, _error: ConsensualError) -> None:
+        """Cancel the check. The results that it has held back are never served."""
+        self._is_stopped = True
+        if self._task is not None:
+            self._task.cancel()

@@ -1,0 +1,326 @@
+"""The node that receives handwritten JSON lets Pydantic reject it, before it enters the log."""
+
+import json
+from dataclasses import dataclass, field
+from datetime import datetime
+from decimal import Decimal
+from enum import Enum
+from typing import Annotated, Any, Literal
+
+import msgspec
+import pydantic
+import pytest
+from aiohttp import ClientSession
+from pydantic import AliasPath, BaseModel, Field, RootModel, field_validator, model_validator
+from pydantic.alias_generators import to_camel
+from typing_extensions import TypedDict
+
+from consensual import Cluster, InvalidParameters, command, context, query
+from consensual.testing.free_ports import free_url
+from tests.support.objects.clusters import one_node, use_protocol
+from tests.support.objects.holders import Replica
+
+Positive = Annotated[int, Field(gt=0)]
+
+
+class Payment(BaseModel):
+    net_sum: int = Field(gt=0)
+
+
+class Aliased(BaseModel, strict=True):
+    net_sum: int = Field(gt=0, validation_alias=AliasPath('sums', 0))
+
+
+class Checked(BaseModel):
+    net_sum: int
+
+    @model_validator(mode='after')
+    def check(self):
+        if self.net_sum <= 0:
+            raise ValueError('must be greater than 0')
+        return self
+
+
+class Wrapped(BaseModel):
+    net_sum: int = Field(gt=0, alias='NetSum')
+
+    @model_validator(mode='wrap')
+    @classmethod
+    def wrap(cls, data, handler):
+        return handler({'NetSum': data['NetSum']})
+
+
+class OwnInit(Aliased):
+    def __init__(self, cents):
+        super().__init__(sums=[cents])
+
+
+@pydantic.dataclasses.dataclass
+class Transfer:
+    net_sum: Positive
+
+
+@pydantic.dataclasses.dataclass(slots=True, frozen=True, config={'strict': True})
+class AliasedTransfer:
+    net_sum: int = Field(gt=0, alias='NetSum')
+
+
+@pydantic.dataclasses.dataclass
+class Debit:
+    net_sum: Positive
+    is_booked: bool = field(init=False, default=False)
+
+    def __post_init__(self):
+        self.net_sum = -self.net_sum
+
+
+@dataclass
+class Line:
+    net_sum: Positive
+    note: Annotated[str, Field(min_length=1)] = ''
+
+
+class Entry(TypedDict):
+    net_sum: Positive
+
+
+class Limited(msgspec.Struct):
+    net_sum: Annotated[int, msgspec.Meta(gt=0)]
+
+
+def model_of(type_: Any) -> Any:
+    config = {'alias_generator': to_camel, 'strict': True}
+    return pydantic.create_model('Outer', __config__=config, inner_part=(type_, ...))
+
+
+def dataclass_of(type_: Any) -> Any:
+    return dataclass(type('Outer', (), {'__annotations__': {'inner_part': type_}}))
+
+
+class Card(Payment):
+    kind: Literal['card'] = Field(alias='Kind')
+
+
+class Cash(BaseModel):
+    kind: Literal['cash'] = Field(alias='Kind')
+
+
+class Method(BaseModel):
+    method: Card | Cash = Field(discriminator='kind')
+
+
+class Open(BaseModel, extra='allow'):
+    __pydantic_extra__: dict[str, Positive] = Field(init=False)
+
+
+@dataclass
+class Cheque:
+    net_sum: Positive
+    kind: Literal['cheque'] = 'cheque'
+
+
+@dataclass
+class Voucher:
+    kind: Literal['voucher'] = 'voucher'
+
+
+class Paper(BaseModel):
+    paper: Cheque | Voucher = Field(discriminator='kind')
+
+
+class Currency(Enum):
+    EURO = 'eur'
+
+
+def parsed_by(parse: Any, type_: Any) -> Any:
+    """Return a model whose validator expects the JSON of a field, as it gets it from FastAPI."""
+    text = Annotated[type_, pydantic.BeforeValidator(parse)]
+    return pydantic.create_model('Parsed', __base__=Payment, text=(text, ...))
+
+
+FLAT, NESTED = '{"net_sum":%d}', '{"inner_part":{"net_sum":%d}}'
+KINDS = {
+    'model': (Payment, FLAT),
+    'alias': (Aliased, FLAT),
+    'validator': (Checked, FLAT),
+    'wrap validator': (Wrapped, FLAT),
+    'custom __init__': (OwnInit, FLAT),
+    'root model': (RootModel[list[Positive]], '{"root":[%d]}'),
+    'extra field': (Open, '{"$extra":{"more":%d}}'),
+    'optional model': (Payment | None, FLAT),
+    'list of models': (list[Payment], '[{"net_sum":%d}]'),
+    'discriminated union': (Method, '{"method":{"kind":"card","net_sum":%d}}'),
+    'Pydantic dataclass': (Transfer, FLAT),
+    'Pydantic dataclass with an alias': (AliasedTransfer, FLAT),
+    'Pydantic dataclass with a hook': (Debit, FLAT),
+    'dict of Pydantic dataclasses': (dict[str, Transfer], '{"a":{"net_sum":%d}}'),
+    'model in a model': (model_of(Aliased), NESTED),
+    'model in a dataclass': (dataclass_of(Payment), NESTED),
+    'Pydantic dataclass in a model': (model_of(Transfer), NESTED),
+    'Pydantic dataclass in a dataclass': (dataclass_of(Transfer), NESTED),
+    'Pydantic dataclass beside a model': (tuple[Transfer, Cash | None], '[{"net_sum":%d},null]'),
+    'dataclass in a model': (model_of(Line), NESTED),
+    'list of dataclasses in a model': (model_of(list[Line]), '{"inner_part":[{"net_sum":%d}]}'),
+    'TypedDict in a model': (model_of(Entry), NESTED),
+    'dataclass with a default tag': (Paper, '{"paper":{"kind":"cheque","net_sum":%d}}'),
+    'validator that parses a time': (
+        parsed_by(lambda text: text.replace('Z', '+00:00'), datetime),
+        '{"text":"2030-01-02T03:04:05Z","net_sum":%d}',
+    ),
+    'validator that parses an enum': (
+        parsed_by(lambda text: text.lower(), Currency),
+        '{"text":"eur","net_sum":%d}',
+    ),
+    'validator that parses decimals': (
+        parsed_by(lambda texts: [text.strip() for text in texts], list[Decimal]),
+        '{"text":["1.50"],"net_sum":%d}',
+    ),
+    'validator that reads a nested model': (
+        parsed_by(lambda data: {'NetSum': data['NetSum']}, Wrapped),
+        '{"text":{"net_sum":1},"net_sum":%d}',
+    ),
+    'msgspec constraint': (Limited, FLAT),
+}
+
+
+@pytest.mark.parametrize('protocol', [3, 10])
+@pytest.mark.parametrize('kind', KINDS)
+def test_json_is_refused_only_if_it_violates_a_constraint(kind: str, protocol: int) -> None:
+    type_, template = KINDS[kind]
+    replica = Replica(type_, protocol=protocol)
+    call = f'{{"value":{template}}}'
+    replica.admit(call % 1000)
+    with pytest.raises(ValueError, match=r'greater than 0|>= 1'):
+        replica.admit(call % -1000)
+
+
+@pytest.mark.parametrize('cls', [Payment, Transfer])
+def test_log_entry_is_not_validated(cls: Any) -> None:
+    assert Replica(cls).apply('{"value":{"net_sum":-1}}').net_sum == -1
+
+
+@pytest.mark.parametrize('cls', [Payment, Transfer])
+def test_typed_call_is_not_validated_again(cls: Any) -> None:
+    value = cls(net_sum=1)
+    value.net_sum = -1
+    assert Replica(cls).add(value) == value
+
+
+class Post(BaseModel):
+    tags: list[str]
+
+    @field_validator('tags', mode='before')
+    @classmethod
+    def mark(cls, tags):
+        tags.append(tags[0] + '!')
+        return tags
+
+
+@dataclass
+class Bank:
+    paid: list[int] = field(default_factory=list)
+
+    @command
+    def pay(self, payment: Payment) -> None:
+        self.paid.append(payment.net_sum)
+
+    @command
+    def transfer(self, payment: Transfer) -> None:
+        self.paid.append(payment.net_sum)
+
+    @command
+    def plan(self, name: str) -> None:
+        context().call_later(0, name, {'payment': {'net_sum': -1}})
+
+    @command(when=lambda self: self.paid)
+    def wait(self) -> list[int]:
+        return self.paid
+
+    @query
+    def tags(self, post: Post) -> list[str]:
+        return post.tags
+
+
+@pytest.mark.asyncio
+async def test_refusal_names_the_field_but_not_its_value() -> None:
+    async with one_node(bank := Bank()) as cluster:
+        with pytest.raises(InvalidParameters, match=r'not a valid Payment.*0.*net_sum') as caught:
+            await cluster.node.execute('pay', {'payment': {'net_sum': -1234}})
+        assert ('1234' in str(caught.value), bank.paid) == (False, [])
+
+
+@pytest.mark.asyncio
+async def test_validator_can_reject_a_query_but_not_change_it() -> None:
+    async with one_node(Bank()) as cluster:
+        assert await cluster.node.query('tags', {'post': {'tags': ['a']}}) == ['a']
+        with pytest.raises(InvalidParameters, match='IndexError'):
+            await cluster.node.query('tags', {'post': {'tags': []}})
+
+
+class Product(BaseModel):
+    price: int = Field(gt=0)
+    stock: int = Field(default=0, gt=0)  # Pydantic does not validate a default
+
+
+@dataclass
+class Shop:
+    products: list[Product] = field(default_factory=lambda: [Product(price=1)])
+
+    @command
+    def save(self, products: list[Product]) -> None:
+        self.products = products
+
+    @query
+    def load(self) -> list[Product]:
+        return self.products
+
+    @query
+    def count(self, products: list[Product]) -> int:
+        return len(products)
+
+
+@pytest.mark.parametrize('route', ['save', 'count'])
+@pytest.mark.parametrize(
+    ('flag', 'edit', 'status'),
+    [
+        ({}, {}, 200),
+        ({}, {'price': 2}, 200),
+        ({}, {'price': -1000}, 400),
+        ({}, {'stock': -1000}, 400),
+        ({'$exact': True}, {'price': -1000}, 200),
+    ],
+)
+@pytest.mark.asyncio
+async def test_result_that_rest_sends_back_is_validated(route, flag, edit, status) -> None:
+    url = free_url()
+    async with Cluster(url, peers=[url], state=Shop(), data=None), ClientSession(url) as session:
+        async with session.post('/load') as response:
+            (product,) = (await response.json())['result']
+        assert '$set' in product
+
+        body = msgspec.json.encode(flag | {'products': [product | edit]})
+        headers = {'Content-Type': 'application/json'}
+        async with session.post(f'/{route}', data=body, headers=headers) as response:
+            assert response.status == status, await response.text()
+
+
+def test_json_with_set_from_a_client_counts_as_validated() -> None:
+    entry = Replica(Post).admit('{"value":{"tags":[],"$set":{"tags":true}}}')
+    assert json.loads(entry)['value']['tags'] == []
+
+
+@pytest.mark.parametrize('name', ['pay', 'transfer'])
+@pytest.mark.asyncio
+async def test_timer_is_not_validated_so_that_it_replays_as_it_ran(name: str) -> None:
+    async with one_node(bank := Bank()):
+        await bank.plan(name)
+        assert await bank.wait() == [-1]
+
+
+@pytest.mark.parametrize('protocol', [1, 3, 10])
+@pytest.mark.asyncio
+async def test_typed_dataclass_arrives_under_any_protocol_version(protocol, monkeypatch) -> None:
+    use_protocol(monkeypatch, protocol)
+    async with one_node(bank := Bank()):
+        await bank.transfer(Transfer(5))
+        assert bank.paid == [5]

@@ -1,0 +1,288 @@
+"""An existing command writes to a new attribute, which the activation would reset."""
+
+import sys
+from dataclasses import dataclass, field
+from typing import ClassVar
+
+import pytest
+
+from consensual import NotInUse, OutcomeUnknown, command, context, direct
+from consensual.collections import Counter, Queue
+from tests.unit.objects.deployments import follower_of, running
+
+
+def shop(*, is_new=True, flag='', stock=0):  # noqa: C901 - one class in several versions
+    """The new version also lists the payers, but only behind `flag`, if there is one.
+
+    stock: the length of the default of another new attribute, to which nothing writes.
+    """
+
+    @dataclass
+    class Shop:
+        count: int = 0
+        if is_new:
+            payers: list[str] = field(default_factory=list)
+            visits: Counter = field(default_factory=Counter)
+        if stock:
+            shelves: tuple[int, ...] = (0,) * stock
+
+        @command
+        def pay(self, name: str = 'ann', times: int = 1) -> int:
+            self.count += 1
+            if is_new and name and (not flag or flag in context().changes):
+                self.payers += [name] * times
+            return self.count
+
+        @command(when=lambda self: self.count >= 0)
+        def pay_when_open(self) -> None:
+            direct(self.pay)()
+
+        @command
+        def pay_later(self) -> None:
+            context().call_later(1, self.pay)
+
+        @command
+        def bounce(self) -> None:
+            direct(self.pay)()
+            raise ValueError('no funds')
+
+        @command
+        def visit(self) -> None:
+            if is_new:
+                self.visits.value += 1
+
+        @command
+        def browse(self) -> int:
+            return self.count
+
+    return Shop
+
+
+OLD = shop(is_new=False)
+
+
+def call(node, name, *arguments):
+    return node.call(getattr(node.machine, name)(*arguments)).result()
+
+
+def deploy(simulation, machine, *nodes, **options):
+    for node in nodes:
+        node.stop().result()
+        node.restart_with(machine, **options)
+        simulation.run(3)
+
+
+def failures(simulation):
+    return {node.name: node.status.failure for node in simulation if node.status.failure}
+
+
+# While a majority lacks the attribute.
+
+
+@pytest.mark.parametrize('hold', [False, True])
+def test_first_upgraded_node_stops_instead_of_acknowledging_the_write(hold):
+    with running(OLD) as simulation:
+        node = follower_of(simulation)
+        deploy(simulation, shop(), node, hold=hold)
+        assert call(node, 'pay', '') == 1  # a first call that takes another branch
+        with pytest.raises(OutcomeUnknown, match="'pay' writes to the new attribute 'payers'"):
+            call(node, 'pay')
+        assert list(failures(simulation)) == [node.name]
+        assert call(simulation.leader, 'browse') == 2
+
+
+@pytest.mark.parametrize(
+    ('name', 'arguments', 'path'),
+    [
+        ('pay', ['ann', 5000], 'payers'),
+        ('pay_later', [], 'payers'),
+        ('bounce', [], 'payers'),
+        ('visit', [], 'visits.value'),
+    ],
+    ids=['large value', 'timer', 'command that raises', 'new part'],
+)
+def test_each_kind_of_write_stops_the_node(name, arguments, path):
+    with running(OLD) as simulation:
+        node, leader = follower_of(simulation), simulation.leader
+        deploy(simulation, shop(), node)
+        leader.call(getattr(leader.machine, name)(*arguments))
+        simulation.run(3)
+        assert f'new attribute {path!r}' in node.status.failure
+
+
+def test_write_in_the_replay_stops_each_start_until_it_has_a_flag():
+    with running(OLD) as simulation:
+        node = follower_of(simulation)
+        call(node, 'pay')
+        for _ in range(2):
+            node.restart_with(shop())
+            simulation.run(3)
+            assert node.status.failure.startswith('ProgramOutdated')
+        others = [other for other in simulation if other is not node]
+        node.restart_with(shop(flag='payers'), changes=['payers'])
+        simulation.run(3)
+        assert call(node, 'pay', 'bob') == 2
+        deploy(simulation, shop(flag='payers'), *others, changes=['payers'])
+        assert call(node, 'pay', 'eve') == 3
+        assert node.machine.payers == ['eve']
+        assert failures(simulation) == {}
+
+
+def test_node_decides_only_once_a_majority_has_replied():
+    with running(OLD) as simulation:
+        node = follower_of(simulation)
+        others = [other for other in simulation if other is not node]
+        deploy(simulation, shop(), node)
+        node.call(node.machine.pay())
+        assert simulation.run_until(lambda: node.machine.count == 1)
+        for other in others:
+            other.crash()
+        simulation.run(10)
+        assert not node.status.failure
+        for other in others:
+            other.restart_with(OLD)
+        simulation.run(10)
+        assert list(failures(simulation)) == [node.name]
+
+
+# Once a stop would cost the quorum.
+
+
+@pytest.mark.parametrize('size', [1, 3])
+def test_held_nodes_refuse_only_that_command_until_the_activation(size, caplog):
+    with running(OLD, size) as simulation:
+        deploy(simulation, shop(), *simulation, hold=True)
+        node = simulation['n1']
+        node.node.logger.setLevel('WARNING')
+        node.node.logger.addHandler(caplog.handler)
+        assert call(node, 'pay') == 1
+        assert "refuses 'pay' until the attribute 'payers' is active" in caplog.text
+        for each in simulation:
+            with pytest.raises(NotInUse, match=r"'payers'.*run `consensual upgrade`"):
+                call(each, 'pay')
+            assert call(each, 'browse') == 1
+        node.call(node.node.operations.upgrade()).result()
+        assert call(node, 'pay', 'bob') == 2
+        assert node.machine.payers == ['bob']
+
+
+@pytest.mark.parametrize('name', ['pay', 'pay_when_open'])
+def test_command_that_wrote_in_the_replay_is_refused_from_its_first_call(name):
+    with running(OLD, 1) as simulation:
+        node = simulation.leader
+        call(node, 'pay')
+        call(node, 'browse')
+        call(node, 'pay')
+        call(node, 'browse')
+        call(node, 'pay_when_open')
+        node.restart_with(shop(), hold=True)
+        simulation.run(3)
+        with pytest.raises(NotInUse):
+            call(node, name)
+        assert call(node, 'browse') == 3
+
+
+def test_two_upgraded_nodes_keep_the_quorum_and_name_the_third():
+    with running(OLD) as simulation:
+        first, second, last = simulation
+        deploy(simulation, shop(), first, second)
+        call(last, 'pay')
+        simulation.run(1)
+        with pytest.raises(NotInUse, match=f'start the newest version on {last.name}'):
+            call(first, 'pay')
+        deploy(simulation, shop(), last)
+        assert call(first, 'pay', 'bob') == 2
+        assert first.machine.payers == ['bob']
+        assert failures(simulation) == {}
+
+
+def test_replay_from_before_the_activation_refuses_nothing():
+    with running(OLD, 1) as simulation:
+        node = simulation.leader
+        call(node, 'pay')
+        for count in 2, 3:
+            node.restart_with(shop())
+            assert call(node, 'pay', 'bob') == count
+        assert node.machine.payers == ['bob', 'bob']
+
+
+def test_attribute_that_is_too_large_to_compare_gets_a_warning(caplog):
+    with running(OLD, 1) as simulation:
+        node = simulation.leader
+        deploy(simulation, shop(stock=5000), node, hold=True)
+        call(node, 'browse')
+        node.call(node.node.operations.upgrade()).result()
+        assert "the attribute 'shelves' before its activation is discarded" in caplog.text
+
+
+def test_class_variable_of_a_new_record_is_not_a_write():
+    @dataclass
+    class Address:
+        lookups: ClassVar[int] = 0  # a statistic of this process
+        city: str = ''
+
+    @dataclass
+    class ShopWithAddress(OLD):
+        address: Address = field(default_factory=Address)
+
+    with running(OLD) as simulation:
+        node = follower_of(simulation)
+        deploy(simulation, ShopWithAddress, node)
+        call(node, 'browse')
+        Address.lookups += 1
+        assert call(node, 'browse') == 0
+        assert failures(simulation) == {}
+
+
+# Nested parts.
+
+
+@dataclass
+class Office:
+    mails: Queue[str] = field(default_factory=Queue[str])
+    parcels: Queue[str] = field(default_factory=Queue[str])
+
+    @command
+    def open(self) -> None:
+        pass
+
+
+@dataclass
+class ShopWithOffice(OLD):
+    office: Office = field(default_factory=Office)
+
+    @command
+    def visit(self) -> None:
+        direct(self.office.mails.put)('welcome')
+
+
+def test_write_to_a_nested_part_stops_the_node():
+    with running(OLD) as simulation:
+        node = follower_of(simulation)
+        deploy(simulation, ShopWithOffice, node)
+        call(simulation.leader, 'visit')
+        simulation.run(3)
+        assert "new attribute 'office.mails'" in node.status.failure
+
+
+def count_function_calls(node):
+    """Return the work of ten commands, which unlike their CPU time is reproducible."""
+    events = []
+    sys.setprofile(lambda _frame, event, _argument: events.append(event))
+    try:
+        for _ in range(10):
+            call(node, 'browse')
+    finally:
+        sys.setprofile(None)
+    return events.count('call')
+
+
+def test_inactive_parts_add_little_work_to_a_command():
+    with running(OLD, 1) as simulation:
+        node = simulation.leader
+        deploy(simulation, ShopWithOffice, node, hold=True)
+        call(node, 'browse')
+        inactive = count_function_calls(node)
+        node.call(node.node.operations.upgrade()).result()
+        call(node, 'browse')
+        assert inactive < 1.5 * count_function_calls(node)
