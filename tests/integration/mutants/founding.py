@@ -28,7 +28,7 @@ FOUNDED = (
         0,
         killed_by=(
             NODE_TEST,
-            'test_founder_that_missed_the_founding_joins_the_cluster_of_the_others',
+            'test_node_says_that_it_waits_for_the_founder',
         ),
     ),
     Mutant(
@@ -200,6 +200,30 @@ FOUNDED = (
         killed_by=(
             'tests/unit/objects/cluster/test_peer_files.py',
             'test_nodes_with_each_others_addresses_wait_and_say_why',
+        ),
+    ),
+    Mutant(
+        'late_peer_waits_for_the_next_round',
+        Edit(FOUNDING, '_query_late_peer(state, route.sender)', 'pass'),
+        'a bootstrap waits for no timer (docs/design.md §4)',
+        0,
+        killed_by=(NODE_TEST, 'test_cluster_forms_as_soon_as_its_last_node_has_started'),
+    ),
+    Mutant(
+        'founder_waits_for_its_heartbeat',
+        Edit(FOUNDING, 'attach_missing(state, state.role)', 'pass'),
+        'a bootstrap waits for no timer (docs/design.md §4)',
+        0,
+        killed_by=(NODE_TEST, 'test_cluster_forms_as_soon_as_its_last_node_has_started'),
+    ),
+    Mutant(
+        'empty_nodes_query_each_other_for_ever',
+        Edit(FOUNDING, 'discovery.queried_again.add(node_id)', 'pass'),
+        'a late peer is queried again only once in a round (docs/design.md §4)',
+        0,
+        killed_by=(
+            'tests/unit/raft/core/membership/test_bootstrap_discovery.py',
+            'test_peer_that_starts_late_is_queried_again_once_in_each_round',
         ),
     ),
 )

@@ -20,6 +20,10 @@ REFUSALS = {
         r'(transfer|demote a).* ; a:transfer:.*no other voter is ready',
         Pair('lan', 'a:transfer', ';', 'a:transfer'),
     ),
+    'An upgrade needs the report of every member, and a member that is restarting gives none.': (
+        r'^(?=.*:upgrade)(?=.*c:restart).*NodeUnreachable.*c did not report its version',
+        Pair('lan', 'b:upgrade', '|', 'c:restart'),
+    ),
     'A node that has just started does not know which entries a snapshot may cover.': (
         r'c:restart ; c:snapshot.*SnapshotFailed.*has just started',
         Pair('instant', 'c:restart', ';', 'c:snapshot'),

@@ -116,6 +116,37 @@ def test_node_keeps_discovering_while_its_lookup_finds_nobody():
     assert is_discovering(empty_node('', finds_peers=True).state)
 
 
+def queries_after_question(core: Core, sender: str) -> list[str]:
+    """Let that node query this one. Return the nodes that this one queries in response."""
+    core.drain()
+    core.call(Discover(Route('', sender, f'{sender}1', 'a', '')))
+    return [request.route.receiver for request in core.drain(Discover)]
+
+
+def test_peer_that_starts_late_is_queried_again_once_in_each_round():
+    """Without a limit, two nodes whose replies are lost would query each other for ever."""
+    core = empty_node()
+    assert [queries_after_question(core, name) for name in 'bbc'] == [['b'], [], ['c']]
+    next_round(core)
+    assert queries_after_question(core, 'b') == ['b']
+
+
+def test_only_an_empty_node_queries_again_and_only_a_listed_peer_without_a_reply():
+    core = empty_node()
+    answer(core, 'b', peers=[*'abc'])
+    assert [queries_after_question(core, name) for name in 'bd'] == [[], []]
+    assert queries_after_question(forming_member(configuration('abc')), 'b') == []
+
+
+def test_node_queries_nobody_before_its_first_round_or_after_it_has_stopped_discovering():
+    core = Core('a', Stored(HardState('a1')), settings=replace(SETTINGS, peers=ABC))
+    assert queries_after_question(core, 'b') == []
+    core = empty_node()
+    core.step(SoloRequested())
+    core.step(LeaveRequested())
+    assert queries_after_question(core, 'b') == []
+
+
 def test_detached_node_with_data_founds_no_cluster():
     core = follower_core(voters='a', settings=replace(SETTINGS, peers=(address('a'),)))
     core.step(LeaveRequested())

@@ -16,6 +16,7 @@ from consensual.raft.interfaces import SharesDirectory
 from consensual.storage import MemoryStorage
 from tests.support.cluster import (
     ELECTION_TIMEOUT,
+    HEARTBEAT,
     NodeCluster,
     cut,
     delay,
@@ -44,6 +45,16 @@ async def test_nodes_with_the_same_peers_form_a_cluster() -> None:
         assert await cluster['b'].execute('add', 'x') == 1
         assert names_of(cluster['c'].status.voters) == 'abc'
         assert cluster['c'].status.obstacles == ()
+
+
+@needs_virtual_time
+@pytest.mark.parametrize('order', ['abc', 'bac', 'cba'])
+async def test_cluster_forms_as_soon_as_its_last_node_has_started(order: str) -> None:
+    async with NodeCluster('', peers=urls_of('abc')) as cluster:
+        for name in order:
+            await asyncio.sleep(HEARTBEAT)
+            await start(cluster, name)
+        assert await cluster[order[-1]].execute('add', 'x', timeout=HEARTBEAT / 10) == 1
 
 
 async def test_start_logs_causes_only_if_the_wait_lasts_and_no_line_twice(
@@ -251,6 +262,7 @@ async def test_detached_node_does_not_join_the_cluster_of_a_node_that_went_solo(
 
 async def test_node_that_never_comes_can_be_detached() -> None:
     async with NodeCluster('', peers=urls_of('abc')) as cluster:
+        cluster.network.add(cut, receiver='c', kinds=[MessageKind.INQUIRE])
         await start(cluster, 'abc')
         await cluster.until(lambda: cluster['a'].status.role == 'leader')
         cluster.crash('c')
