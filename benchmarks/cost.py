@@ -1,6 +1,6 @@
 """cost: the bytecodes, commands and messages of one operation, beside another checkout.
 
-Three nodes without files and a `Client` share one process, in virtual time. So the counts do not
+Three nodes without files and a client share one process, in virtual time. So the counts do not
 depend on the machine's speed or load. They do depend on the version of Python, which must be 3.12
 or later. Work in C is not counted: confirm a gain with `--cpu`.
 """
@@ -23,12 +23,13 @@ from benchmarks.workers import ROOT, command_of
 
 
 class Load(NamedTuple):
-    """So many callers repeat an operation of `workers.cost_cluster`, so many times in all."""
+    """So many callers repeat an operation of a worker, so many times in all."""
 
     title: str
     operation: str
     callers: int
     times: int
+    worker: str = 'cost_cluster'
 
 
 LOADS = {
@@ -40,6 +41,10 @@ LOADS = {
     'work': Load('a job in `work`', 'work', 256, 2048),
     'result': Load('a job with a result', 'result', 256, 1024),
     'model': Load('a whole job with a Pydantic model', 'model', 256, 512),
+    'grpc-get': Load('a get by gRPC', 'get', 256, 1024, 'cost_grpc'),
+    'grpc-get-deadline': Load('a get with a deadline', 'get_with_deadline', 256, 1024, 'cost_grpc'),
+    'grpc-put': Load('a put by gRPC', 'put', 256, 1024, 'cost_grpc'),
+    'grpc-put-deadline': Load('a put with a deadline', 'put_with_deadline', 256, 1024, 'cost_grpc'),
 }
 FORMATS = {'bytecodes': ',.0f', 'commands': '.2f', 'messages': '.2f'}
 
@@ -54,6 +59,9 @@ def main(arguments: Sequence[str]) -> int:
     if LOADS['model'] in loads and not find_spec('pydantic'):
         print('The job with a model is not measured; it needs pip install pydantic.')
         loads.remove(LOADS['model'])
+    if not find_spec('hpack') and any(load.worker == 'cost_grpc' for load in loads):
+        print("gRPC is not measured; it needs pip install '.[grpc]'.")
+        loads = [load for load in loads if load.worker != 'cost_grpc']
     if options.cpu:
         print_times(loads, options.earlier, options.cpu)
     else:
@@ -87,7 +95,7 @@ def measure(load: Load, checkout: Path, meter: str = 'counts') -> dict[str, Any]
         Path(folder, 'consensual').symlink_to(checkout.resolve() / 'consensual')
         paths = os.pathsep.join([folder, str(ROOT)])
         output = subprocess.check_output(
-            command_of('cost_cluster', meter, load.operation, load.callers, load.times),
+            command_of(load.worker, meter, load.operation, load.callers, load.times),
             cwd=folder,
             env=os.environ | {'PYTHONPATH': paths, 'PYTHONHASHSEED': '0'},
             timeout=300,

@@ -5,11 +5,10 @@ It uses only the public API, so that it also runs with the library of another ch
 
 # ruff: noqa: E402 - the clocks are replaced before the library is imported
 import asyncio
-import json
 import logging
 import sys
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, AsyncExitStack, contextmanager
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, AsyncExitStack
 from dataclasses import dataclass, field, make_dataclass
 from itertools import count
 from math import inf
@@ -24,11 +23,7 @@ from benchmarks.processes import free_port
 from consensual import Client, Cluster, command, prepare
 from consensual.collections import Queue
 
-METERS = {'counts': cost_meters.counting, 'time': cost_meters.timing}
 ITEM = 'x' * 100
-
-SETTLING_TIME = 8
-"""Virtual seconds in which a new cluster activates its schema and sets its quota."""
 
 
 @dataclass
@@ -147,17 +142,6 @@ class Loads:
             worker.cancel()
 
 
-@contextmanager
-def reporting(meter: str, leader: Cluster, times: int) -> Iterator[None]:
-    """Print the figures of what happens within the context."""
-    figures: cost_meters.Figures = {}
-    before = leader.node.status.last_count
-    with METERS[meter](figures, times):
-        yield
-    figures['commands'] = (leader.node.status.last_count - before) / times
-    print(json.dumps(figures))
-
-
 async def main(meter: str, operation: str, callers: int, times: int) -> None:
     urls = sorted(f'http://127.0.0.1:{free_port()}' for _ in range(3))
     options = {'data': None, 'verify_every': inf, 'heartbeat': 1, 'timeout': 100}
@@ -169,9 +153,10 @@ async def main(meter: str, operation: str, callers: int, times: int) -> None:
         state = client.object(state_type)
         await state.add(1)
         await state.jobs.put(ITEM)
-        await asyncio.sleep(SETTLING_TIME)
+        await asyncio.sleep(cost_meters.SETTLING_TIME)
         leader = next(each for each in clusters if each.node.status.role == 'leader')
-        loads = Loads(client, state, callers, times, reporting(meter, leader, times))
+        reporting = cost_meters.reporting(meter, lambda: leader.node.status.last_count, times)
+        loads = Loads(client, state, callers, times, reporting)
         await getattr(loads, operation)()
         logging.disable(logging.WARNING)  # the nodes lose each other as they stop
 

@@ -138,6 +138,13 @@ def test_cost_of_a_lone_command_repeats_within_one_percent() -> None:
     assert first['bytecodes'] == pytest.approx(second['bytecodes'], rel=0.01)
 
 
+@pytest.mark.more
+@pytest.mark.skipif(sys.version_info < (3, 12), reason='needs sys.monitoring')
+def test_cost_by_grpc_counts_calls_that_have_reached_the_store() -> None:
+    load = cost.LOADS['grpc-put-deadline']._replace(callers=8, times=16)
+    assert cost.measure(load, ROOT)['commands'] == 1
+
+
 def test_benchmarks_do_not_need_pytest() -> None:
     """The README runs them after `pip install '.[http]'`, which does not install pytest."""
     program = "import sys; sys.modules['pytest'] = None; import benchmarks.network"

@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from consensual.etcd.grpc.http2 import Http2, RequestHeaders
+from consensual.etcd.grpc.header_blocks import RequestHeaders
+from consensual.etcd.grpc.http2 import Http2
 from tests.support.etcd.frames import PREFACE, Frame, split
 
 NO_ERROR, PROTOCOL_ERROR, FLOW_CONTROL_ERROR, STREAM_CLOSED, FRAME_SIZE_ERROR = 0, 1, 3, 5, 6

@@ -2,14 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from consensual.etcd import EtcdApi
-from consensual.etcd.grpc import GrpcServer
+from consensual.etcd.grpc import GrpcServer, messages
 from consensual.machines import KeyValueStore
 from consensual.raft import MessageKind, Node
 from consensual.raft.errors import InvalidParameters
@@ -31,6 +31,8 @@ def _frames_take_no_time(monkeypatch: pytest.MonkeyPatch) -> None:
 class ExtendedStores(NodeCluster):
     """Stores that refuse to read the key `hidden`, and take a second to read the key `slow`.
 
+    A read of the key `broken` has a bug, and one of `cancelled` raises `CancelledError`.
+
     reads: the keys of each transaction that a store has read.
     open_reads: the number of slow reads in progress.
     """
@@ -49,6 +51,10 @@ class ExtendedStores(NodeCluster):
             self.reads.append(keys)
             if 'hidden' in keys:
                 raise InvalidParameters('this key is hidden')
+            if 'broken' in keys:
+                return {}
+            if 'cancelled' in keys:
+                raise asyncio.CancelledError
             if 'slow' in keys:
                 self.open_reads += 1
                 try:
@@ -146,6 +152,79 @@ async def test_responses_equal_those_of_the_general_path() -> None:
         assert b'with a lease' in plain[3][1]
 
 
+async def test_plain_gets_have_no_tasks_of_their_own() -> None:
+    async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
+        before = len(asyncio.all_tasks())
+        await client.start(RANGE, *100 * [b'slow'])
+        await until(lambda: cluster.open_reads == 1)
+        assert len(asyncio.all_tasks()) - before < 10
+
+
+@pytest.mark.parametrize('method', [RANGE, PUT])
+@pytest.mark.parametrize('cut', [0, 3, 5, 8])
+async def test_request_may_arrive_in_parts(method: str, cut: int) -> None:
+    """After 8 bytes, the first part looks like a whole request with only the key `k`."""
+    async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
+        await client.call(PUT, b'k', value=b'old')
+        fields = {'value': b'new'} if method == PUT else {'keys_only': True}
+        request = f.message(method, key=b'k', **fields)
+        await client.send(client.requests.begin(method) + f.data_frames(3, request[:cut], 0))
+        assert client.status(3) is None
+        await client.send(f.data_frames(3, request[cut:]))
+        assert await client.statuses(3) == ['0']
+
+
+@pytest.mark.parametrize('method', [RANGE, PUT])
+@pytest.mark.parametrize(
+    ('message', 'code'),
+    [(b'\0\0\0\0\1\xff', '13'), (b'\1\0\0\0\3\x0a\1k', '12'), (bytes(5), '3')],
+    ids=['invalid', 'compressed', 'empty'],
+)
+async def test_bad_request_fails_only_its_own_call(method: str, message: bytes, code: str) -> None:
+    async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
+        bad = client.requests.begin(method) + f.data_frames(1, message)
+        await client.send(bad + client.requests.call(RANGE, key=b'k'))
+        assert await client.statuses(1, 3) == [code, '0']
+
+
+PUTS = {
+    'plain': {'value': b'\xff\0'},
+    'without a value': {},
+    'with a lease': {'value': b'v', 'lease': 7},
+    'with only a lease': {'lease': 7},
+    'with the previous value': {'value': b'v', 'prev_kv': True},
+    'with the previous lease': {'value': b'v', 'ignore_lease': True},
+}
+
+
+@pytest.mark.parametrize('name', PUTS)
+async def test_put_that_arrives_with_its_headers_equals_a_late_one(name: str) -> None:
+    """Only the first can take the fast path."""
+    outcomes = []
+    for turns in 0, 20:
+        async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
+            await cluster['a'].execute('grant', {'ttl': 60, 'id': 7})
+            await client.call(PUT, b'\xfe', value=b'old', lease=7)
+            await client.send(client.requests.begin(PUT), turns)
+            await client.send(f.data_frames(3, f.message(PUT, key=b'\xfe', **PUTS[name])))
+            assert await client.statuses(3) == ['0']
+            response = messages.decode(messages.METHODS[PUT].response, client.data[3][5:])
+            stored = await client.api.calls['/kv/range']({'key': '/g=='})
+            revision = response.pop('header')['revision']
+            outcomes.append((revision, response, stored['kvs'], client.api.counters.received_bytes))
+    assert outcomes[0] == outcomes[1]
+
+
+@pytest.mark.parametrize(('key', 'reports'), [(b'broken', 1), (b'cancelled', 0)])
+async def test_bug_in_a_read_fails_only_its_own_get(
+    key: bytes, reports: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
+        await client.start(RANGE, key, b'other')
+        assert await client.statuses(1, 3) == ['2', '0']
+    assert caplog.text.count('a call of /kv/range by gRPC has failed') == reports
+
+
 async def test_cancellation_and_deadline_end_only_their_own_get() -> None:
     async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
         calls = client.requests.call(RANGE, key=b'slow')
@@ -218,6 +297,16 @@ async def test_cancelled_get_of_a_large_value_holds_up_no_other() -> None:
         await client.send(reset(cancelled))
         await until(lambda: last in client.headers)
         assert cancelled not in client.headers
+
+
+async def test_get_of_a_large_value_is_refused_while_responses_have_no_room() -> None:
+    async with ExtendedStores('a') as cluster, connected(cluster['a']) as client:
+        await cluster['a'].execute('put', {'key': 'large', 'value': 'v' * 500_000})
+        with ExitStack() as reservations:
+            while client.api.limits.has_room(500_000):
+                reservations.enter_context(client.api.limits.reserve(500_000))
+            await client.start(RANGE, b'large', b'small')
+            assert await client.statuses(1, 3) == ['8', '0']
 
 
 async def test_gets_without_a_leader_fail_after_one_timeout() -> None:

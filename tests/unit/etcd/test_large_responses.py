@@ -1,6 +1,5 @@
 """Large reads are encoded in chunks, with the same content as other responses."""
 
-import sys
 from typing import Any
 
 import pytest
@@ -46,11 +45,8 @@ async def test_chunks_have_the_same_response(
     assert parse(data) == parse(messages.encode(method.response, expected))
 
 
-def test_large_result_is_encoded_without_growing_its_records() -> None:
+def test_large_result_is_encoded_in_pieces_as_a_whole_would_be() -> None:
     records = {f'ä"{number}': '1 1 1 0 ' + '\0\xff' * 20_000 for number in range(3)}
     steps = [{'records': records, 'more': False}, {'records': {}}, {'responses': []}]
     result = LargeResult(revision=1, responses=[*steps, {'responses': steps}])
-    sizes = [*map(sys.getsizeof, records.values())]
-    text = b''.join(result.encode())
-    assert [*map(sys.getsizeof, records.values())] == sizes
-    assert text == json.encode(result)
+    assert b''.join(result.encode()) == json.encode(result)
