@@ -162,6 +162,18 @@ BLOCKS = (
         LOCKS + 'test_job_functions.py',
     ),
     _tested(
+        'completed_run_is_repeated',
+        Edit(JOBS, 'await self._plan.record_run()', 'pass'),
+        'plain_run_counts_if_it_ends_without_noticing_its_cancellation',
+        LOCKS + 'test_job_functions.py',
+    ),
+    _tested(
+        'interrupted_run_counts',
+        Edit(JOBS, ' and self._find_caught_loss() is None:', ':'),
+        'plain_run_counts_if_it_ends_without_noticing_its_cancellation',
+        LOCKS + 'test_job_functions.py',
+    ),
+    _tested(
         'repeated_cancellation_ends_the_cleanup',
         Edit(JOBS, 'if self.is_stopping and not self._is_lost():', 'if False:'),
         'repeated_cancellation_does_not_interrupt_the_cleanup',

@@ -119,6 +119,36 @@ async def test_cancelled_plain_function_is_told_and_keeps_its_lock_until_it_ends
 
 
 @in_virtual_time
+@pytest.mark.parametrize(('is_told', 'runs'), [(False, 1), (True, 2)], ids=['complete', 'told'])
+async def test_plain_run_counts_if_it_ends_without_noticing_its_cancellation(is_told, runs):
+    loop = asyncio.get_running_loop()
+    tokens, is_cancelled = [], threading.Event()
+
+    def cancel():
+        call.cancel()
+        loop.call_soon(loop.call_soon, is_cancelled.set)  # after the job's task has seen it
+
+    def job(token):
+        tokens.append(token)
+        loop.call_soon_threadsafe(cancel)
+        is_cancelled.wait(LIMIT)
+        if is_told:
+            with suppress(LockLost):
+                check_held(LIMIT)
+
+    async def next_holder(token):
+        tokens.append(token)
+
+    async with one_node() as cluster:
+        call = asyncio.create_task(cluster.run_exclusively('a', job, every=86400))
+        await asyncio.wait([call])
+        assert call.cancelled()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(cluster.run_exclusively('a', next_holder, every=86400), 10)
+    assert len(tokens) == runs
+
+
+@in_virtual_time
 async def test_repeated_cancellation_does_not_interrupt_the_cleanup():
     """A task group of anyio repeats it in each turn of the event loop."""
     steps = []
