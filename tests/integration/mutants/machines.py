@@ -193,13 +193,23 @@ MACHINES = (
         'objects/methods/test_resizing_reads.py',
         (
             'lookup_leaves_its_key',
-            Edit(READS, 'while len(container) > before:', 'while False:'),
+            Edit(READS, 'while len(value) > before:', 'while False:'),
             'lookup_leaves_no_key',
         ),
         (
             'query_may_resize_the_state',
-            Edit(READS, '    if resized:', '    if False:'),
+            Edit(READS, '    if mistakes:', '    if False:'),
             'query_that_removes_an_item_fails',
+        ),
+        (
+            'query_may_assign_a_scalar',
+            Edit(READS, ' or type(value) in SCALARS', ''),
+            'query_that_assigns_fails_and_changes_nothing',
+        ),
+        (
+            'assignment_of_a_query_stays',
+            Edit(READS, 'object.__setattr__(reduce(getattr, parents, root), name, value)', 'pass'),
+            'query_that_assigns_fails_and_changes_nothing',
         ),
     ),
     *_tested_in(

@@ -1,5 +1,6 @@
-"""A read leaves no new key in a `defaultdict`, and fails if it resizes a container otherwise."""
+"""A read leaves no new key in a `defaultdict`, and fails if it resizes or assigns otherwise."""
 
+from ast import literal_eval
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -143,6 +144,58 @@ async def test_query_works_after_a_command_has_deleted_a_container() -> None:
     async with one_node(Game()) as cluster:
         await cluster.state.forget_turns()
         assert await cluster.state.describe('ann') == 'Ann: 0'
+
+
+@dataclass
+class Meter:
+    value: int | float | str | None = None
+    items: list[int] = field(default_factory=list)
+
+    @query
+    def assign(self, name: str, literal: str) -> None:
+        setattr(self, name, literal_eval(literal))
+
+
+@dataclass
+class Station:
+    meter: Meter
+
+
+@pytest.mark.parametrize(
+    ('initial', 'name', 'literal'),
+    [
+        (0, 'value', '1'),
+        (0.5, 'value', 'None'),
+        (None, 'value', '{}'),
+        ('a', 'value', '"b"'),
+        (None, 'items', '[1]'),
+    ],
+)
+async def test_query_that_assigns_fails_and_changes_nothing(
+    initial: Any, name: str, literal: str
+) -> None:
+    async with one_node(Station(Meter(initial))) as cluster:
+        with pytest.raises(RuntimeError, match=f"Meter.assign has assigned 'meter.{name}'"):
+            await cluster.state.meter.assign(name, literal)
+        assert cluster.state.meter == Meter(initial)
+
+
+async def test_query_may_assign_an_equal_value() -> None:
+    async with one_node(Meter(1000)) as cluster:
+        assert await cluster.state.assign('value', '1000') is None
+
+
+async def test_query_may_assign_what_an_own_snapshot_omits() -> None:
+    class LocalMeter(Meter):
+        def snapshot(self) -> list[int]:
+            return self.items
+
+        def restore(self, items: list[int]) -> None:
+            self.items = items
+
+    async with one_node(LocalMeter(0)) as cluster:
+        await cluster.state.assign('value', '1')
+        assert cluster.state.value == 1
 
 
 @dataclass(slots=True)
