@@ -1,7 +1,7 @@
 """A result that leaves the node as JSON arrives whole, or the call fails."""
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass
 from datetime import date
 from enum import Enum
@@ -138,12 +138,23 @@ class Items(list):
     [
         lambda price: price,
         lambda price: defaultdict(list, a=price),
+        lambda price: OrderedDict(a=price),
+        lambda price: [Counter('aab'), {1}, bytearray(b'a'), price],
         lambda price: Items([price]),
         Row,
         Slotted,
         Attrs,
     ],
-    ids=['alone', 'defaultdict', 'subclass of list', 'NamedTuple', 'slots', 'attrs'],
+    ids=[
+        'alone',
+        'defaultdict',
+        'OrderedDict',
+        'others',
+        'subclass of list',
+        'NamedTuple',
+        'slots',
+        'attrs',
+    ],
 )
 async def test_result_is_copied_without_running_its_hook_again(wrap: Any) -> None:
     price = Price(3, [])
@@ -154,6 +165,74 @@ async def test_result_is_copied_without_running_its_hook_again(wrap: Any) -> Non
     price.notes.append('later')
 
     assert (type(result), result) == (type(wrap(price)), wrap(Price(3, [])))
+
+
+class FrozenDict(dict):
+    def __copy__(self):
+        return self
+
+
+@dataclass(slots=True, frozen=True)
+class FrozenRecord:
+    item: Any
+
+    def __copy__(self):
+        return self
+
+
+class FrozenStruct(Struct, frozen=True):
+    item: Any
+
+    def __copy__(self):
+        return self
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize('kind', [FrozenDict, FrozenRecord, FrozenStruct])
+async def test_result_that_is_its_own_copy_stays_part_of_the_state(kind: Any) -> None:
+    names = []
+    view = kind(item=names)
+    async with Node.from_url('memory://results', processors={'get': lambda _: view}) as node:
+        await node.solo()
+        result = await node.execute('get')
+    names.append('later')
+
+    assert (result, view) == (kind(item=[]), kind(item=['later']))
+
+
+class Journal(defaultdict):
+    def __init__(self, *_):
+        super().__init__(int)
+        self.writes = []
+
+    def __setitem__(self, key, value):
+        self.writes.append(key)
+        super().__setitem__(key, value)
+
+
+class Audited(dict):
+    def __init__(self):
+        self.writes = []
+
+    def __setitem__(self, key, value):
+        self.writes.append(key)
+        super().__setitem__(key, value)
+
+
+@pytest.mark.asyncio
+@pytest.mark.looptime
+@pytest.mark.parametrize('kind', [Audited, Journal])
+async def test_copy_of_a_container_shares_no_attribute_with_the_state(kind: Any) -> None:
+    state = kind()
+    state['a'] = 1
+    async with Node.from_url('memory://results', processors={'get': lambda _: state}) as node:
+        await node.solo()
+        result = await node.execute('get')
+    state['b'] = 2
+
+    assert (result, result.writes, state.writes) == ({'a': 1}, ['a'], ['a', 'b'])
+    assert getattr(result, 'default_factory', int) is int
 
 
 @dataclass(frozen=True)
