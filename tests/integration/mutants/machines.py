@@ -203,7 +203,7 @@ MACHINES = (
         ),
         (
             'query_may_assign_a_scalar',
-            Edit(READS, ' or type(value) in SCALARS', ''),
+            Edit(READS, 'MEASURED or type(value) in SCALARS', 'MEASURED'),
             'query_that_assigns_fails_and_changes_nothing',
         ),
         (

@@ -92,7 +92,7 @@ ROLLOUTS = (
         ),
         (
             'variables_of_a_snapshot_are_outside',
-            Edit(GUARDS, 'pending += [variables.nonlocals, variables.globals]', 'pass'),
+            Edit(GUARDS, 'pending += _find_named(value, type(machine))', 'pass'),
             'processor_may_write_where_a_snapshot_can_reach',
         ),
     ),

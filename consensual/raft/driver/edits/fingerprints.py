@@ -115,7 +115,7 @@ def _locate(value: Any) -> Iterator[_Start]:
     elif isinstance(value, MethodType):
         yield from _locate(value.__self__)
         yield from _locate(value.__func__)
-    elif isinstance(value, FunctionType):
+    elif type(value) is FunctionType:  # a mock can pass `isinstance`
         if (wrapped := vars(value).get('__wrapped__')) is not None:
             yield from _locate(wrapped)
         yield from _start_in(value.__globals__, value.__code__.co_qualname)

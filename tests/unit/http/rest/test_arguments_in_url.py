@@ -40,7 +40,9 @@ async def test_argument_in_the_url_is_refused(path: str, body: object) -> None:
         assert (answer.status, cluster.state.users) == (400, ['ada', 'bob'])
 
 
-@pytest.mark.parametrize('parameters', ['api_key=sesame', 'user=bob', 'timeout=3&str=1'])
+@pytest.mark.parametrize(
+    'parameters', ['api_key=sesame', 'user=bob', 'timeout=3&str=1', 'operation=checkout']
+)
 async def test_url_may_have_parameters_for_a_proxy(parameters: str) -> None:
     async with cluster_with_carts() as cluster, served(cluster.node) as client:
         answer = await ask(client, 'POST', f'/clear?{parameters}', {'user': 'bob'})
@@ -55,3 +57,10 @@ async def test_key_with_a_ttl_in_the_url_is_not_stored_for_ever() -> None:
         await node.solo()
         answer = await ask(client, 'POST', '/put?ttl=60', {'key': 'session', 'value': 1})
         assert (answer.status, await node.query('get', {'key': 'session'})) == (400, None)
+
+
+async def test_plain_processor_may_get_a_url_parameter_of_the_store() -> None:
+    async with Node.from_url('memory://a', processors={'say': str}) as node, served(node) as client:
+        await node.solo()
+        answer = await ask(client, 'POST', '/say?start=1', 'hello')
+    assert answer[:3] == (200, None, 'hello')

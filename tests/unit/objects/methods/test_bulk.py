@@ -4,6 +4,7 @@ import threading
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import repeat
 from typing import assert_type
 
@@ -115,15 +116,18 @@ class ProgressBar:
     """Has `__len__` whatever it wraps, as `tqdm` does."""
 
     items: Iterator[PreparedCommand[bool]]
+    error: type[Exception] = TypeError
 
     def __iter__(self) -> Iterator[PreparedCommand[bool]]:
         return self.items
 
     def __len__(self) -> int:
-        raise TypeError('unknown length')
+        raise self.error('unknown length')
 
 
-@pytest.mark.parametrize('wrap', [iter, ProgressBar])
+@pytest.mark.parametrize(
+    'wrap', [iter, ProgressBar, partial(ProgressBar, error=NotImplementedError)]
+)
 def test_blocking_call_streams_an_input_of_unknown_length(wrap: type) -> None:
     with blocking_node() as cluster:
         call = cluster.execute_many(wrap(repeat(prepare(cluster.state.take)('apple'), 50)))

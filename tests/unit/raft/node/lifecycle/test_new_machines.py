@@ -3,7 +3,9 @@
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import wraps
+from types import ModuleType
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -239,6 +241,79 @@ async def test_processor_may_write_where_a_snapshot_can_reach() -> None:
     machine.rows = {'top': [[]]}
     processors = {'nested': machine.rows['top'][0].append, 'captured': captured.append}
     assert processors.keys() < make_node(machine, processors=processors).processors.keys()
+
+
+SETTINGS = ModuleType('settings')
+SETTINGS.notes = []
+NOTES: list[str] = []
+
+
+def copy_notes() -> list[str]:
+    return list(NOTES)
+
+
+@pytest.mark.parametrize(
+    ('snapshot', 'notes'),
+    [
+        (lambda self: self.notes, None),
+        (lambda self: self.copy_notes(), NOTES),
+        (lambda _: copy_notes(), NOTES),
+        (lambda _: SETTINGS.notes, SETTINGS.notes),
+        (lambda _: list(NOTES for _ in 'a'), NOTES),  # noqa: C400 - always nested code
+    ],
+    ids=['class attribute', 'method', 'function', 'module', 'nested code'],
+)
+async def test_processor_may_write_what_a_snapshot_reads_by_name(snapshot: Any, notes: Any) -> None:
+    members = {'snapshot': snapshot, 'notes': [], 'copy_notes': staticmethod(copy_notes)}
+    machine = type('Machine', (Words,), members)()
+    processors = {'note': (machine.notes if notes is None else notes).append}
+    assert 'note' in make_node(machine, processors=processors).processors
+
+
+class Mailer:
+    def send(self, _parameters: Any) -> None:
+        pass
+
+
+class Proxy:
+    """Has every attribute, even `__wrapped__`, as the proxies of RPC libraries do."""
+
+    def __getattr__(self, name: str) -> 'Proxy':
+        if name in ('check', 'decode'):
+            raise AttributeError(name)
+        return Proxy()
+
+    def __call__(self, _parameters: Any) -> str:
+        return 'sent'
+
+
+def patched_method() -> Any:
+    with mock.patch.object(Mailer, 'send', autospec=True, return_value='sent'):
+        return Mailer().send
+
+
+def method_of_a_mock() -> Any:
+    send = mock.create_autospec(Mailer, instance=True).send
+    send.return_value = 'sent'
+    return send
+
+
+@pytest.mark.parametrize('action', ['send', 'expire'])
+@pytest.mark.parametrize(
+    'make',
+    [
+        patched_method,
+        method_of_a_mock,
+        lambda: mock.Mock(spec=lambda _: None, return_value='sent'),
+        Proxy,
+    ],
+)
+async def test_mock_or_proxy_may_be_a_processor(make: Any, action: str) -> None:
+    machine = Words()
+    machine.processors[action] = make()
+    async with make_node(machine, processors={'other': make()}) as node:
+        await node.solo()
+        assert [await node.execute(action), await node.execute('other')] == ['sent', 'sent']
 
 
 async def test_processor_may_read_outside_the_machine() -> None:
