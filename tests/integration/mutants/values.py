@@ -104,4 +104,11 @@ VALUES = (
             'test_declared_extra_field_gets_a_fitting_value_before_and_after_activation',
         ),
     ),
+    Mutant(
+        'resets_a_cached_helper',
+        Edit(CODEC + 'comparison.py', 'any(_has_advanced(each, name) for each in values)', 'False'),
+        'a snapshot does not reset an iterator in a `cached_property`',
+        0,
+        killed_by=(HELPERS, 'test_snapshot_fails_once_a_cached_helper_has_advanced'),
+    ),
 )

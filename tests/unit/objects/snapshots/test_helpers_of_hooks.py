@@ -1,4 +1,4 @@
-"""A snapshot fails rather than reset an object that a hook has set and a command has used."""
+"""A snapshot fails rather than reset an object that a hook or `cached_property` has set."""
 
 import hashlib
 import io
@@ -6,9 +6,11 @@ import itertools
 import threading
 from array import array
 from dataclasses import dataclass, field
+from functools import cached_property
 from operator import methodcaller
 from random import Random, SystemRandom
 
+import numpy as np
 import pytest
 
 from consensual import command
@@ -79,3 +81,60 @@ class Endless:
 def test_helper_without_hidden_state_allows_snapshots(make, count):
     machine = ObjectMachine(house_with(make, count))
     assert len(machine.snapshot()['parts']['']['rooms']) == count
+
+
+def house_with_cache(make):
+    @dataclass
+    class Cached:
+        made: int = 0
+
+        @cached_property
+        def helper(self):
+            self.made += 1
+            return make()
+
+    @dataclass
+    class House(Cached):
+        room: Cached = field(default_factory=Cached)
+
+        @command
+        def touch(self) -> None: ...
+
+    return House()
+
+
+class Ids(Endless):
+    def __next__(self):
+        self.position += 1
+        return self.position
+
+
+@pytest.mark.parametrize('is_nested', [False, True])
+@pytest.mark.parametrize('name', [*USES, 'own iterator'])
+def test_snapshot_fails_once_a_cached_helper_has_advanced(name, is_nested):
+    make, use = USES.get(name, (Ids, next))
+    machine = ObjectMachine(house := house_with_cache(make))
+    owner = house.room if is_nested else house
+    helper = owner.helper
+    machine.snapshot()
+    use(helper)
+    with pytest.raises(ValueError, match=r'cached_property \w+.helper .* would start again'):
+        machine.snapshot()
+    assert owner.made == 1
+
+
+@pytest.mark.parametrize(
+    'make',
+    [
+        threading.Lock,
+        SystemRandom,
+        lambda: 'memo',
+        lambda: array('d', [float('nan')]),
+        lambda: np.array([object()]),
+        lambda: io.BufferedReader(io.BytesIO()),
+    ],
+)
+def test_cached_lock_memo_or_file_allows_snapshots(make):
+    machine = ObjectMachine(house := house_with_cache(make))
+    assert house.helper is not None
+    assert machine.snapshot()['parts']['']['made'] == 1
