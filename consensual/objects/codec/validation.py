@@ -5,7 +5,8 @@ node that receives the call does it, before the call enters the log. Nodes never
 entry, so a validator may read a clock, and may be edited.
 
 Validators can only reject the call. The JSON describes the stored value, such as a result that is
-sent back, so what a validator returns is discarded: applying it twice could change the value.
+sent back, so what a validator returns is not stored: applying it twice could change the value.
+Instead, the call is refused if a validator would normalise it; see `refuse_changes`.
 """
 
 from collections import deque
@@ -15,11 +16,17 @@ from dataclasses import fields, is_dataclass
 from functools import cache, partial
 from importlib import import_module
 from inspect import signature
-from typing import Any
+from numbers import Number
+from typing import Any, TypeVar
 
+from consensual.objects.codec.conversions import dump_of
 from consensual.objects.codec.defaults import default_of, factory_of_model_field, is_model_field
 from consensual.objects.codec.forms import Misfit
-from consensual.objects.codec.inspection import allocate
+from consensual.objects.codec.inspection import allocate, attributes_of, field_names_of
+
+T = TypeVar('T')
+
+_ITEMS = list, tuple, deque, set, frozenset
 
 
 def is_pydantic_dataclass(cls: type) -> bool:
@@ -28,22 +35,120 @@ def is_pydantic_dataclass(cls: type) -> bool:
 
 
 def validate(cls: Any, given: dict[str, Any]) -> None:
-    """Raise `Misfit` if a Pydantic model or dataclass rejects these values, by field name."""
+    """Raise `Misfit` if a Pydantic model rejects these values, by field name, or changes one."""
+    run = partial(run_validators, cls)
+    refuse_changes(given, run(given), run)
+
+
+def run_validators(cls: Any, given: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields as a Pydantic model or dataclass would set them. Raises `Misfit`."""
     if _is_root_model(cls) and not given:
-        return  # the root has its default
-    # The forms have checked the types, and strict mode would refuse a dict for a dataclass.
-    # `self_instance` skips a custom `__init__`, which can have any parameters.
+        return {}  # the root has its default
+
+    def run(convert: Callable[[Any], Any]) -> dict[str, Any]:
+        # The forms have checked the types, and strict mode would refuse a dict for a dataclass.
+        # `self_instance` skips a custom `__init__`, which can have any parameters.
+        instance = allocate(cls)
+        values = _arrange(cls, given, convert)
+        result = _find_validator(cls)(values, strict=False, self_instance=instance)
+        return _fields_of(result if isinstance(result, cls) else instance)
+
+    return _try_inputs(run, cls.__name__)
+
+
+def _try_inputs(run: Callable[[Callable[[Any], Any]], T], name: str) -> T:
+    """Call `run` with a function that prepares values for validators. Raises `Misfit`."""
     try:
-        run = partial(_find_validator(cls), strict=False)
         try:
-            run(_arrange(cls, given, _as_input), self_instance=allocate(cls))
+            return run(_as_input)
         except (TypeError, AttributeError):
             # A validator with `mode='before'` may expect text and dicts, as it gets from FastAPI.
-            run(_arrange(cls, given, _as_json), self_instance=allocate(cls))
+            return run(_as_json)
     except RecursionError:
         raise
     except Exception as error:
-        raise Misfit(f' is not a valid {cls.__name__}: {_explain(error):.500}') from error
+        raise Misfit(f' is not a valid {name}: {_explain(error):.500}') from error
+
+
+def refuse_changes(
+    given: dict[str, Any],
+    validated: dict[str, Any],
+    run: Callable[[dict[str, Any]], dict[str, Any]],
+) -> None:
+    """Raise `Misfit` if validation has changed a field whose value cannot be final.
+
+    run: validates fields again. A validator that also changes its own output, such as one that
+        appends a suffix, changes final values too. So its change proves nothing.
+    """
+    changed = [name for name, item in given.items() if not _is_kept(item, validated.get(name))]
+    if not changed:
+        return
+    try:
+        again = run({name: validated.get(name) for name in given})
+    except Misfit:
+        again = validated  # a final value would have been rejected, too
+    for name in changed:
+        if _is_kept(validated.get(name), again.get(name)):
+            raise Misfit(
+                ' would be changed by a validator: send the normalised value. If it is final '
+                'already, make "$exact":true the first key of the JSON arguments'
+            ).at(f'.{name}')
+
+
+def _is_kept(given: Any, result: Any) -> bool:
+    """Return whether a validated value has the contents of the given one, whatever its class."""
+    if _has_fields(given) or (isinstance(given, dict) and _has_fields(result)):
+        fields = _fields_of(result)
+        return all(_is_kept(item, fields.get(name)) for name, item in _set_fields_of(given).items())
+    if isinstance(given, dict) and isinstance(result, dict):
+        items = {_text_of(key): item for key, item in result.items()}
+        if items.keys() != set(map(_text_of, given)):
+            return False
+        return all(_is_kept(item, items[_text_of(key)]) for key, item in given.items())
+    if isinstance(given, _ITEMS) and isinstance(result, _ITEMS):
+        if isinstance(given, set | frozenset) or isinstance(result, set | frozenset):
+            return given == result or sorted(map(_text_of, given)) == sorted(map(_text_of, result))
+        return len(given) == len(result) and all(map(_is_kept, given, result))
+    if isinstance(given, Number) and isinstance(result, Number) and given == result:
+        return True
+    # Unlike `==`, the text works for arrays, and shows a change of the time zone.
+    return _text_of(given) == _text_of(result)
+
+
+def _has_fields(value: object) -> bool:
+    return is_dataclass(value) or hasattr(type(value), '__pydantic_validator__')
+
+
+def _fields_of(value: Any) -> dict[str, Any]:
+    if isinstance(value, dict):
+        return value
+    return attributes_of(value) | (getattr(value, '__pydantic_extra__', None) or {})
+
+
+def _set_fields_of(value: Any) -> dict[str, Any]:
+    """Return the fields that a caller has given. Validators may derive the others."""
+    if is_dataclass(value):
+        return _find_given(value)
+    if isinstance(value, dict):
+        return value
+    return {name: item for name, item in value if name in value.model_fields_set}
+
+
+def _text_of(value: Any) -> bytes:
+    if dump := dump_of(type(value)):
+        value = dump(value)
+    text: bytes = import_module('pydantic_core').to_json(
+        value, bytes_mode='hex', fallback=_as_known
+    )
+    return text
+
+
+def _as_known(value: Any) -> Any:
+    """Return the contents of a value whose class Pydantic cannot serialise."""
+    kind: Any = type(value)
+    if dump := dump_of(kind):
+        return dump(value)
+    return {name: getattr(value, name, None) for name in field_names_of(kind)} or repr(value)
 
 
 def _is_root_model(cls: Any) -> bool:
@@ -149,7 +254,7 @@ def has_default(field: Any, item: object) -> bool:
 def _explain(error: Any) -> str:
     """Return the first reason of a `ValidationError`, without the input, which may be secret."""
     if not isinstance(error, import_module('pydantic_core').ValidationError):
-        return f'a validator has raised {error!r}'
+        return f'a validator has raised {type(error).__name__}'
     first = error.errors()[0]
     place = '.'.join(map(str, first['loc']))
     return f'{first["msg"]} - at {place!r}' if place else str(first['msg'])

@@ -111,4 +111,35 @@ VALUES = (
         0,
         killed_by=(HELPERS, 'test_snapshot_fails_once_a_cached_helper_has_advanced'),
     ),
+    Mutant(
+        'discards_the_change_of_a_validator',
+        Edit(
+            CODEC + 'validation.py', '    refuse_changes(given, run(given), run)', '    run(given)'
+        ),
+        'a model that a validator would change is refused',
+        0,
+        killed_by=(JSON, 'test_json_is_refused_if_a_validator_would_change_it'),
+    ),
+    Mutant(
+        'discards_the_change_in_a_dataclass',
+        Edit(
+            CODEC + 'records.py',
+            'getattr(record, name) for name in given}',
+            'getattr(record, name) for name in ()}',
+        ),
+        'a dataclass that a validator would change is refused',
+        0,
+        killed_by=(JSON, 'test_json_is_refused_if_a_validator_would_change_it'),
+    ),
+    Mutant(
+        'refuses_a_value_that_may_be_final',
+        Edit(
+            CODEC + 'validation.py',
+            'if _is_kept(validated.get(name), again.get(name)):',
+            'if True:',
+        ),
+        'a validator that changes its own output refuses nothing',
+        0,
+        killed_by=(JSON, 'test_json_that_may_be_final_is_accepted'),
+    ),
 )

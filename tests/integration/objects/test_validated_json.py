@@ -2,12 +2,14 @@
 
 import json
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Any, Literal
+from uuid import UUID, uuid4
 
 import msgspec
+import numpy as np
 import pydantic
 import pytest
 from aiohttp import ClientSession
@@ -15,7 +17,15 @@ from pydantic import AliasPath, BaseModel, Field, RootModel, field_validator, mo
 from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
-from consensual import Cluster, InvalidParameters, command, context, query
+from consensual import (
+    Cluster,
+    Conversion,
+    InvalidParameters,
+    command,
+    context,
+    query,
+    register_type,
+)
 from consensual.testing.free_ports import free_url
 from tests.support.objects.clusters import one_node, use_protocol
 from tests.support.objects.holders import Replica
@@ -324,3 +334,130 @@ async def test_typed_dataclass_arrives_under_any_protocol_version(protocol, monk
     async with one_node(bank := Bank()):
         await bank.transfer(Transfer(5))
         assert bank.paid == [5]
+
+
+Lower = Annotated[str, pydantic.AfterValidator(str.lower)]
+
+
+def mask(card: str) -> str:
+    if not card.isdigit():
+        raise ValueError('must be digits')
+    return '****' + card[-4:]
+
+
+@dataclass
+class Login:
+    name: Lower
+    id: UUID = field(default_factory=uuid4)
+
+
+@pydantic.dataclasses.dataclass
+class Member:
+    inner_part: Lower
+
+
+class Copied(BaseModel):
+    inner_part: str
+
+    @model_validator(mode='after')
+    def lower(self):
+        self.inner_part = self.inner_part.lower()
+        return self
+
+
+def after(type_: Any, change: Any) -> Any:
+    return model_of(Annotated[type_, pydantic.AfterValidator(change)])
+
+
+CHANGES = {
+    'field validator': (model_of(Lower), '"Secret"', '"secret"'),
+    'model validator': (Copied, '"Secret"', '"secret"'),
+    'Pydantic dataclass': (Member, '"Secret"', '"secret"'),
+    'dataclass in a model': (model_of(Login), '{"name":"Secret"}', '{"name":"secret"}'),
+    'list': (model_of(list[Lower]), '["Secret"]', '["secret"]'),
+    'set': (model_of(set[Lower]), '["Secret","a"]', '["secret","a"]'),
+    'key': (model_of(dict[Lower, int]), '{"Secret":1}', '{"secret":1}'),
+    'length': (after(list[int], lambda items: items[:1]), '[1,2]', '[1]'),
+    'time zone': (
+        after(datetime, lambda at: at.astimezone(UTC)),
+        '"2030-01-02T03:00:00+01:00"',
+        '"2030-01-02T02:00:00Z"',
+    ),
+}
+
+
+@pytest.mark.parametrize('kind', CHANGES)
+def test_json_is_refused_if_a_validator_would_change_it(kind: str) -> None:
+    type_, raw, final = CHANGES[kind]
+    replica = Replica(type_)
+    replica.admit(f'{{"value":{{"inner_part":{final}}}}}')
+    replica.admit(f'{{"$exact":true,"value":{{"inner_part":{raw}}}}}')
+    with pytest.raises(ValueError, match=r'value.inner_part .*normalised.*\$exact') as caught:
+        replica.admit(f'{{"value":{{"inner_part":{raw}}}}}')
+    assert 'secret' not in str(caught.value).lower()
+
+
+def test_json_is_refused_if_a_validator_changes_it_to_what_it_rejects() -> None:
+    with pytest.raises(ValueError, match='normalised'):
+        Replica(after(str, mask)).admit('{"value":{"inner_part":"4111111111111111"}}')
+
+
+class Derived(BaseModel):
+    inner_part: str
+    slug: str = ''
+    id: UUID = Field(default_factory=uuid4)
+
+    @model_validator(mode='after')
+    def derive(self):
+        self.slug = self.inner_part.lower()
+        return self
+
+
+@pydantic.dataclasses.dataclass
+class Hooked:
+    inner_part: str
+
+    def __post_init__(self):
+        self.inner_part = self.inner_part.lower()
+
+
+class Vector(np.ndarray):
+    pass
+
+
+class Token(pydantic.SecretStr):
+    pass
+
+
+register_type(
+    Vector,
+    Conversion(list[float], dump=Vector.tolist, load=lambda items: np.array(items).view(Vector)),
+)
+register_type(Token, Conversion(str, dump=Token.get_secret_value, load=Token))
+
+
+def loose(type_: Any) -> Any:
+    config = {'arbitrary_types_allowed': True, 'use_enum_values': True}
+    return pydantic.create_model('Loose', __config__=config, inner_part=(type_, ...))
+
+
+UNCHANGED = {
+    'derived field and default factory': (Derived, '"A"'),
+    'nested derived field': (model_of(Derived), '{"inner_part":"A"}'),
+    'change by a hook, which takes effect': (Hooked, '"A"'),
+    'int for a float': (after(float, int), '1'),
+    'tuple for a list': (after(list[int], tuple), '[1,2]'),
+    'set of tuples': (model_of(set[tuple[int, str]]), '[[1,"a"],[9,"b"]]'),
+    'bytes': (model_of(bytes), '"/w=="'),
+    'enum values': (loose(dict[Currency, list[Currency]]), '{"eur":["eur"]}'),
+    'array': (loose(Vector), '[1.0,2.0]'),
+    'secret': (loose(Token), '"a"'),
+    'Struct': (loose(Limited), '{"net_sum":1}'),
+    'validator that changes its own output': (after(str, lambda text: text + '!'), '"a!"'),
+}
+
+
+@pytest.mark.parametrize('kind', UNCHANGED)
+def test_json_that_may_be_final_is_accepted(kind: str) -> None:
+    type_, text = UNCHANGED[kind]
+    assert 'inner_part' in Replica(type_).admit(f'{{"value":{{"inner_part":{text}}}}}')
