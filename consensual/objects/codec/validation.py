@@ -53,14 +53,26 @@ def run_validators(cls: Any, given: dict[str, Any]) -> dict[str, Any]:
         result = _find_validator(cls)(values, strict=False, self_instance=instance)
         return _fields_of(result if isinstance(result, cls) else instance)
 
-    return _try_inputs(run, cls.__name__)
+    return _try_inputs(run, cls.__name__, first=_as_input)
 
 
-def _try_inputs(run: Callable[[Callable[[Any], Any]], T], name: str) -> T:
+def run_adapter(adapter: Any, name: str, value: Any) -> Any:
+    """Return an argument as the `TypeAdapter` of its parameter would set it. Raises `Misfit`."""
+    run = partial(adapter.validate_python, strict=False)
+    try:
+        return _try_inputs(lambda convert: run(convert(value)), 'argument', first=deepcopy)
+    except Misfit as error:
+        error.at(f'.{name}')
+        raise
+
+
+def _try_inputs(
+    run: Callable[[Callable[[Any], Any]], T], name: str, first: Callable[[Any], Any]
+) -> T:
     """Call `run` with a function that prepares values for validators. Raises `Misfit`."""
     try:
         try:
-            return run(_as_input)
+            return run(first)
         except (TypeError, AttributeError):
             # A validator with `mode='before'` may expect text and dicts, as it gets from FastAPI.
             return run(_as_json)

@@ -142,4 +142,39 @@ VALUES = (
         0,
         killed_by=(JSON, 'test_json_that_may_be_final_is_accepted'),
     ),
+    Mutant(
+        'skips_the_constraints_of_a_typed_call',
+        Edit('../objects/methods.py', 'self._constraints.check(bound)', 'pass'),
+        'a typed caller checks the constraints of parameters',
+        0,
+        killed_by=(JSON, 'test_constraint_of_a_parameter_is_enforced_before_the_log'),
+    ),
+    Mutant(
+        'skips_the_constraints_of_json',
+        Edit(
+            '../objects/methods.py',
+            'self._constraints.check(self.packer.decode(text, rules))',
+            'pass',
+        ),
+        'a node checks the constraints of parameters',
+        0,
+        killed_by=(JSON, 'test_constraint_of_a_parameter_is_enforced_before_the_log'),
+    ),
+    Mutant(
+        'skips_the_constraints_of_a_query',
+        Edit('../objects/methods.py', 'self._constraints.check(arguments)', 'pass'),
+        'a node checks the constraints of a query',
+        0,
+        killed_by=(JSON, 'test_constraint_of_a_query_is_enforced_except_for_the_default'),
+    ),
+    Mutant(
+        'checks_the_constraints_of_a_timer',
+        Edit('../objects/methods.py', 'not is_exact and not is_in_handler()', 'not is_exact'),
+        'the replay of a command does not depend on a constraint',
+        0,
+        killed_by=(
+            JSON,
+            'test_timers_and_direct_calls_are_exempt_from_the_constraints_of_parameters',
+        ),
+    ),
 )

@@ -1,7 +1,7 @@
 """Pydantic models in arguments, results and attributes."""
 
 from collections import deque
-from dataclasses import field
+from dataclasses import field, make_dataclass
 from datetime import UTC, datetime
 from enum import Enum
 from functools import cached_property
@@ -130,7 +130,8 @@ def test_model_stays_as_it_is(type_: Any, values: list[Any]) -> None:
 
 
 def test_class_that_only_names_a_check_stands_for_its_values() -> None:
-    check_all_ways(pydantic.EmailStr | int, 'ann@127.0.0.1', 1)
+    contact = make_dataclass('Contact', [('address', pydantic.EmailStr | int)])
+    check_all_ways(contact, contact('ann@127.0.0.1'), contact(1))
     parsed = pydantic.TypeAdapter(pydantic.AwareDatetime).validate_python('2026-12-18T12:00:00Z')
     replica = Replica(pydantic.AwareDatetime)
     assert replica.add(parsed) == datetime(2026, 12, 18, 12, tzinfo=UTC)

@@ -1,13 +1,16 @@
 """The node that receives handwritten JSON lets Pydantic reject it, before it enters the log."""
 
 import json
+import sys
+from collections import defaultdict
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NewType
 from uuid import UUID, uuid4
 
+import annotated_types
 import msgspec
 import numpy as np
 import pydantic
@@ -15,7 +18,7 @@ import pytest
 from aiohttp import ClientSession
 from pydantic import AliasPath, BaseModel, Field, RootModel, field_validator, model_validator
 from pydantic.alias_generators import to_camel
-from typing_extensions import TypedDict
+from typing_extensions import TypeAliasType, TypedDict
 
 from consensual import (
     Cluster,
@@ -23,6 +26,7 @@ from consensual import (
     InvalidParameters,
     command,
     context,
+    direct,
     query,
     register_type,
 )
@@ -461,3 +465,110 @@ UNCHANGED = {
 def test_json_that_may_be_final_is_accepted(kind: str) -> None:
     type_, text = UNCHANGED[kind]
     assert 'inner_part' in Replica(type_).admit(f'{{"value":{{"inner_part":{text}}}}}')
+
+
+Short = Annotated[list[Limited], annotated_types.MaxLen(1)]
+PARAMETERS = {
+    'PositiveInt': (pydantic.PositiveInt, 1, -1234),
+    'Field': (Positive, 1, -1234),
+    'conint': (pydantic.conint(gt=0), 1, -1234),
+    'annotated_types': (Annotated[int, 'cents', annotated_types.Gt(0)], 1, -1234),
+    'optional': (Positive | None, None, -1234),
+    'constrained optional': (Annotated[int | None, Field(gt=0)], None, -1234),
+    'union with a record': (Positive | Limited, Limited(1), -1234),
+    'list': (list[Positive], [1], [1, -1234]),
+    'dict': (dict[str, tuple[Positive, ...]], {'a': (1,)}, {'a': (-1234,)}),
+    'beside a model': (tuple[Cash | None, Positive], (Cash(Kind='cash'), 1), (None, -1234)),
+    'beside a dataclass': (tuple[Line, Positive], (Line(-1), 1), (Line(1), -1234)),
+    'beside a TypedDict': (tuple[Entry, Positive], ({'net_sum': 1}, 1), ({'net_sum': 1}, -1234)),
+    'list of records': (Short, [Limited(1)], [Limited(1234)] * 2),
+    'InstanceOf': (
+        tuple[pydantic.InstanceOf[Limited], Positive],
+        (Limited(1), 1),
+        (Limited(1), -1234),
+    ),
+    'NewType': (NewType('Cents', Positive), 1, -1234),
+    'alias': (TypeAliasType('Cents', Positive), 1, -1234),
+    'AwareDatetime': (
+        pydantic.AwareDatetime,
+        datetime(2030, 1, 2, tzinfo=UTC),
+        datetime.fromisoformat('1234-01-02'),
+    ),
+    'normalising validator': (Lower, 'a', 'A1234'),
+}
+
+
+@pytest.mark.parametrize('protocol', [3, 10])
+@pytest.mark.parametrize('kind', PARAMETERS)
+def test_constraint_of_a_parameter_is_enforced_before_the_log(kind: str, protocol: int) -> None:
+    type_, valid, invalid = PARAMETERS[kind]
+    replica = Replica(type_, protocol=protocol)
+    assert replica.add(valid) == valid
+    with pytest.raises(InvalidParameters, match='value') as typed:
+        replica.send(invalid)
+    text = msgspec.json.encode({'value': invalid}).decode()
+    with pytest.raises(ValueError, match='value') as handwritten:
+        replica.admit(text)
+    assert '1234' not in f'{typed.value} {handwritten.value}'
+    assert replica.apply(text) == invalid
+
+
+def test_defaultdict_with_a_constraint_is_accepted() -> None:
+    counts = defaultdict(int, a=1)
+    assert Replica(defaultdict[str, Positive]).add(counts) == counts
+
+
+def test_unrelated_metadata_is_ignored_and_needs_no_pydantic(monkeypatch) -> None:
+    header = type('Header', (pydantic.fields.FieldInfo,), {'__module__': 'fastapi.params'})(gt=0)
+    notes = 'cents', Field(description='sum'), annotated_types.Unit('m'), header, object()
+    replica = Replica(Annotated[int, *notes])
+    monkeypatch.setitem(sys.modules, 'pydantic', None)
+    assert replica.add(-1) == -1
+
+
+def test_constraint_without_pydantic_refuses_calls_but_not_the_log(monkeypatch) -> None:
+    monkeypatch.setitem(sys.modules, 'pydantic', None)
+    replica = Replica(Annotated[int, annotated_types.Gt(0)])
+    with pytest.raises(InvalidParameters, match=r'install.*msgspec.Meta'):
+        replica.send(1)
+    assert replica.apply('{"value":1}') == 1
+
+
+@dataclass
+class Till:
+    paid: list[int] = field(default_factory=list)
+
+    @command
+    def pay(self, amount: Positive = 0) -> None:
+        self.paid.append(amount)
+
+    @command
+    def plan(self) -> None:
+        direct(self.pay)(-1)
+        context().call_later(0, self.pay, -2)
+        context().call_later(0, 'pay', {'amount': -3})
+
+    @command(when=lambda self: len(self.paid) == 3)
+    def wait(self) -> list[int]:
+        return self.paid
+
+    @query
+    def double(self, amount: Positive = 0) -> int:
+        return 2 * amount
+
+
+@pytest.mark.asyncio
+async def test_constraint_of_a_query_is_enforced_except_for_the_default() -> None:
+    async with one_node(till := Till()) as cluster:
+        assert (await till.double(), await cluster.node.query('double')) == (0, 0)
+        with pytest.raises(InvalidParameters, match=r'amount.*greater than 0'):
+            await till.double(-1)
+        with pytest.raises(InvalidParameters, match=r'amount.*greater than 0'):
+            await cluster.node.query('double', {'amount': -1})
+
+
+@pytest.mark.asyncio
+async def test_timers_and_direct_calls_are_exempt_from_the_constraints_of_parameters() -> None:
+    async with one_node(till := Till()):
+        await till.plan()
+        assert sorted(await till.wait()) == [-3, -2, -1]
