@@ -14,6 +14,7 @@ classes can be renamed, moved and split. A type is written as one of these JSON 
 `decode` turns the arrays into tuples. So in the code, a type is a str, an int or a tuple.
 """
 
+from collections import Counter
 from collections.abc import Collection
 from functools import lru_cache
 from typing import Any
@@ -140,6 +141,26 @@ class Schema(Struct, frozen=True, omit_defaults=True):
                 kept = tuple(each for each in type_.fields if (position, each.name) not in fields)
                 types[position] = Record(kept, type_.is_array, type_.tag)
         return tuple(types)
+
+    def count_fields(self, prefix: str, attribute: str) -> Counter[str]:
+        """Return how many of the record types within an attribute have a field of each name."""
+        names = Counter[str]()
+        position = self.state.get(prefix)
+        component = None if position is None else self.types[position]
+        if not isinstance(component, Record):
+            return names
+        pending = [field.type for field in component.fields if field.name == attribute]
+        seen = set()
+        while pending:
+            type_ = pending.pop()
+            if isinstance(type_, tuple):
+                pending += [item for item, _ in pairs_of(type_, type_)]
+            elif isinstance(type_, int) and type_ not in seen:
+                seen.add(type_)
+                if isinstance(record := self.types[type_], Record):
+                    names.update(field.name for field in record.fields)
+                    pending += [field.type for field in record.fields]
+        return names
 
     def key_of(self, type_: Any) -> str:
         """Return the key of a type: unique among a union's members, and equal in all versions."""

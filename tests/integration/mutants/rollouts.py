@@ -4,7 +4,7 @@ from tests.integration.mutants.mutant import Edit, Mutant
 
 WRITES, DETECTOR = 'driver/edits/inactive_writes.py', '../objects/upgrades/discarded_writes.py'
 ADMISSION, CHECK = 'driver/requests/command_check.py', 'driver/edits/check.py'
-GUARDS = 'guards/machines.py'
+GUARDS, ATTRIBUTES = 'guards/machines.py', '../objects/attributes.py'
 
 
 def _tested_in(file: str, *rows: tuple[str, Edit, str]) -> list[Mutant]:
@@ -41,13 +41,73 @@ ROLLOUTS = (
             'held_nodes_refuse_only_that_command_until_the_activation',
         ),
         (
+            'call_in_the_log_acknowledges_an_inactive_write',
+            Edit('driver/requests/commands.py', 'outcome.substitute or outcome', 'outcome'),
+            'calls_in_the_log_fail_without_inviting_a_retry',
+        ),
+        (
+            'bulk_call_acknowledges_an_inactive_write',
+            Edit('driver/requests/rounds.py', 'outcome.substitute or outcome', 'outcome'),
+            'bulk_call_reports_the_write_as_applied_but_failed',
+        ),
+        (
+            'inactive_write_hides_the_error_of_its_command',
+            Edit(WRITES, ' and outcome.error is None and', ' and'),
+            'command_that_raises_keeps_its_own_error',
+        ),
+        (
+            'false_condition_counts_as_an_inactive_write',
+            Edit(WRITES, ' and not is_condition_false:', ':'),
+            'call_whose_condition_is_false_is_not_reported_as_applied',
+        ),
+        (
+            'write_to_a_new_field_is_acknowledged',
+            Edit(DETECTOR, 'write = self._find_field_write(run, rules)', 'write = None'),
+            'write_to_a_new_field_stops_the_first_upgraded_node',
+        ),
+        (
+            'earlier_value_of_a_new_field_counts_as_a_write',
+            Edit(DETECTOR, 'in self._values - before:', 'in self._values:'),
+            'held_nodes_refuse_only_the_command_that_writes_to_a_new_field',
+        ),
+        (
+            'activation_of_a_field_ends_no_refusal',
+            Edit(ADMISSION, 'return fields[write.field] <= write.namesakes', 'return True'),
+            'held_nodes_refuse_only_the_command_that_writes_to_a_new_field',
+        ),
+        (
+            'infinite_default_counts_as_a_write',
+            Edit(DETECTOR, 'self._values -= self._downgrade(activated)[1]', 'pass'),
+            'field_that_its_record_fills_is_not_a_write',
+        ),
+        (
+            'hook_counts_as_a_write',
+            Edit(ATTRIBUTES, 'form.runs_code or form.is_model', 'form.is_model'),
+            'field_that_its_record_fills_is_not_a_write',
+        ),
+        (
+            'validator_counts_as_a_write',
+            Edit(ATTRIBUTES, 'form.is_model or form.is_validated', 'False'),
+            'field_that_its_record_fills_is_not_a_write',
+        ),
+        (
+            'converter_counts_as_a_write',
+            Edit(ATTRIBUTES, 'is_attrs(form.cls)', 'False'),
+            'field_that_its_record_fills_is_not_a_write',
+        ),
+        (
+            'long_attribute_is_searched_for_new_fields',
+            Edit(DETECTOR, 'len(text) <= MAX_FIELD_SEARCH_SIZE', 'True'),
+            'new_field_in_a_long_list_adds_little_work_to_a_command',
+        ),
+        (
             'conditional_form_may_write_to_an_inactive_attribute',
             Edit(ADMISSION, '.get(action.removesuffix(CONDITIONAL))', '.get(action)'),
             'command_that_wrote_in_the_replay_is_refused_from_its_first_call',
         ),
         (
             'activation_ends_no_refusal',
-            Edit(ADMISSION, ' and lacks_attribute(active, write) else', ' else'),
+            Edit(ADMISSION, ' and lacks_target(active, write) else', ' else'),
             'replay_from_before_the_activation_refuses_nothing',
         ),
         (

@@ -1,23 +1,26 @@
-"""Keeps a node from acknowledging writes to an attribute that its activation will reset.
+"""Keeps a node from acknowledging writes to an attribute or field that is not active yet.
 
 The state machine reports a command once it has made such a write, also in a replay. The node holds
 back its results, and asks the voters for their versions:
 
-    a majority lacks the attribute   the node stops, which halts the rollout at its first node
+    a majority lacks the addition    the node stops, which halts the rollout at its first node
     otherwise, as under `hold`       the node refuses that command until the activation
 
 So a stop never costs the quorum. In the second case, the calls that are already in the log cannot
-be refused: nothing shows that a command writes there until it has run. They get a warning.
+be refused: nothing shows that a command writes there until it has run. Their callers get
+`ProcessorFailed`, which says that the command was applied, and which nothing retries.
 """
 
 from asyncio import Task, sleep
 
-from consensual.raft.commands.conditional import quote_action
+from consensual.raft.commands.conditional import CONDITIONAL, quote_action
+from consensual.raft.commands.handlers import Outcome
 from consensual.raft.driver.apply.component import Component
 from consensual.raft.driver.apply.doubts import Doubt
+from consensual.raft.driver.apply.entries import AppliedCommands
 from consensual.raft.driver.edits import refusals
 from consensual.raft.driver.edits.witnesses import Poll, Witnesses
-from consensual.raft.driver.requests.command_check import CommandCheck, lacks_attribute
+from consensual.raft.driver.requests.command_check import CommandCheck, lacks_target
 from consensual.raft.driver.runtime.runtime import RaftRuntime
 from consensual.raft.errors import ConsensualError
 from consensual.raft.interfaces import InactiveWrite
@@ -25,11 +28,11 @@ from consensual.raft.interfaces import InactiveWrite
 CHECK = 'inactive writes'
 """The name of this check in `Applier.doubts`."""
 
-_UNDECIDED = Doubt('a command has written to a new attribute, so this node is polling the voters')
+_UNDECIDED = Doubt('a command has written to inactive state, so this node is polling the voters')
 
 
 class InactiveWriteCheck(Component):
-    """Stops the node, or has it refuse a command, if that command writes to a new attribute."""
+    """Stops the node, or has it refuse a command, if that command writes to inactive state."""
 
     def __init__(self, runtime: RaftRuntime, witnesses: Witnesses, check: CommandCheck) -> None:
         self._runtime = runtime
@@ -39,6 +42,8 @@ class InactiveWriteCheck(Component):
         # Each write, with whether it came from a replay. It counts once in and once after a replay.
         self._seen: set[tuple[InactiveWrite, bool]] = set()
         self._undecided: list[tuple[InactiveWrite, bool]] = []
+        # The writes since the last `commands_applied`, by command.
+        self._unreported: dict[str, InactiveWrite] = {}
         self._task: Task[None] | None = None
         self._is_stopped = False
 
@@ -49,7 +54,10 @@ class InactiveWriteCheck(Component):
             self._applier.trust(CHECK)  # this process may have been stopped during the check
 
     def _note(self, write: InactiveWrite) -> None:
-        finding = write, self._runtime.is_applying_old_entry()
+        is_replayed = self._runtime.is_applying_old_entry()
+        if not is_replayed:
+            self._unreported[write.command] = write
+        finding = write, is_replayed
         if finding in self._seen:
             return
         self._seen.add(finding)
@@ -61,8 +69,24 @@ class InactiveWriteCheck(Component):
         if not self._is_stopped and (self._task is None or self._task.done()):
             self._task = self._runtime.loop.create_task(self._decide_all())
 
+    def commands_applied(self, _index: int, applied: AppliedCommands) -> None:
+        """Turn the successes of the commands that have just written into failures.
+
+        The failure is kept in the session table, because the activation may come before the result
+        is released, or before a client asks for it again.
+        """
+        if not self._unreported:
+            return
+        writes, self._unreported = self._unreported, {}
+        for sequence, action in zip(applied.sequences, applied.actions, strict=True):
+            write = writes.get(action.removesuffix(CONDITIONAL))
+            outcome = applied.outcomes[sequence]
+            is_condition_false = action.endswith(CONDITIONAL) and outcome.value is None
+            if write is not None and outcome.error is None and not is_condition_false:
+                outcome.substitute = Outcome(None, refusals.report_lost_write(write))
+
     def _is_inactive(self, write: InactiveWrite) -> bool:
-        return lacks_attribute(self._runtime.state.latest_configuration.change.program, write)
+        return lacks_target(self._runtime.state.latest_configuration.change.program, write)
 
     async def _decide_all(self) -> None:
         await sleep(0)  # an eager task would otherwise begin inside the command
@@ -85,21 +109,22 @@ class InactiveWriteCheck(Component):
     @staticmethod
     def _is_lacked_by_majority(write: InactiveWrite, poll: Poll) -> bool:
         reports = poll.replies.values()
-        return poll.is_majority(sum(lacks_attribute(it.program, write) for it in reports))
+        return poll.is_majority(sum(lacks_target(it.program, write) for it in reports))
 
     def _warn(self, write: InactiveWrite) -> None:
         self._runtime.logger.warning(
-            '%s refuses %s until the attribute %r is active, because what it has written there '
+            '%s refuses %s until the %s is active, because what it has written there '
             'will be discarded. Put that write behind a flag in `changes`; see "Add something" in '
             'the manual',
             self._runtime.state.id,
             quote_action(write.command),
-            write.path,
+            write.target,
         )
 
     def was_reset(self) -> None:
         """Forget the writes, because the node's log and state were erased."""
         self._seen.clear()
+        self._unreported.clear()
         self._undecided.clear()
 
     def handle_stop(self, _error: ConsensualError) -> None:

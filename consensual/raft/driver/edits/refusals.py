@@ -5,7 +5,7 @@ from collections.abc import Collection
 from consensual.raft.commands.conditional import quote_action
 from consensual.raft.core.configuration import Address
 from consensual.raft.driver.apply.failures import ACCEPT_ADVICE, ChangedPast
-from consensual.raft.errors import ProgramOutdated
+from consensual.raft.errors import ProcessorFailed, ProgramOutdated
 from consensual.raft.interfaces import InactiveWrite
 
 ACCEPT_VARIABLE = 'CONSENSUAL_ACCEPT_REPLAY'
@@ -72,9 +72,19 @@ def refuse_inactive_write(node: Address, write: InactiveWrite) -> ProgramOutdate
     """Return the error that stops a node whose command writes to what most voters lack."""
     return ProgramOutdated(
         f'{node.id} cannot run this version: {quote_action(write.command)} writes to the new '
-        f'attribute {write.path!r}, which most voters lack, so its activation would erase those '
+        f'{write.target}, which most voters lack, so its activation would erase those '
         'writes. Put the write behind a flag in `changes`, or start the previous version again; '
         'see "Add something" in the manual'
+    )
+
+
+def report_lost_write(write: InactiveWrite) -> ProcessorFailed:
+    """Return the error for a call that was applied, but whose write the activation will erase."""
+    return ProcessorFailed(
+        f'{quote_action(write.command)} was applied, but what it writes to the new '
+        f'{write.target} will be erased by the activation; its other effects stay, so do not '
+        'repeat the call. Put that write behind a flag in `changes`; see "Add something" in the '
+        'manual'
     )
 
 

@@ -1,13 +1,27 @@
-"""An existing command writes to a new attribute, which the activation would reset."""
+"""An existing command writes to a new attribute or field, which the activation would reset."""
 
 import sys
 from dataclasses import dataclass, field
+from datetime import datetime
+from math import inf
 from typing import ClassVar
+from zoneinfo import ZoneInfo
 
+import attrs
+import pydantic
 import pytest
 
-from consensual import NotInUse, OutcomeUnknown, command, context, direct
-from consensual.collections import Counter, Queue
+from consensual import (
+    NotInUse,
+    OutcomeUnknown,
+    ProcessorFailed,
+    command,
+    context,
+    direct,
+    is_temporary,
+    prepare,
+)
+from consensual.collections import Counter, Dict, Queue
 from tests.unit.objects.deployments import follower_of, running
 
 
@@ -35,6 +49,10 @@ def shop(*, is_new=True, flag='', stock=0):  # noqa: C901 - one class in several
 
         @command(when=lambda self: self.count >= 0)
         def pay_when_open(self) -> None:
+            direct(self.pay)()
+
+        @command(when=lambda self: self.count == 0)
+        def pay_first(self) -> None:
             direct(self.pay)()
 
         @command
@@ -155,7 +173,8 @@ def test_held_nodes_refuse_only_that_command_until_the_activation(size, caplog):
         node = simulation['n1']
         node.node.logger.setLevel('WARNING')
         node.node.logger.addHandler(caplog.handler)
-        assert call(node, 'pay') == 1
+        with pytest.raises(ProcessorFailed):
+            call(node, 'pay')
         assert "refuses 'pay' until the attribute 'payers' is active" in caplog.text
         for each in simulation:
             with pytest.raises(NotInUse, match=r"'payers'.*run `consensual upgrade`"):
@@ -164,6 +183,55 @@ def test_held_nodes_refuse_only_that_command_until_the_activation(size, caplog):
         node.call(node.node.operations.upgrade()).result()
         assert call(node, 'pay', 'bob') == 2
         assert node.machine.payers == ['bob']
+
+
+@pytest.mark.parametrize(('name', 'count'), [('pay', 3), ('pay_when_open', 1)])
+@pytest.mark.parametrize('is_client', [False, True])
+def test_calls_in_the_log_fail_without_inviting_a_retry(name, count, is_client):
+    with running(OLD) as simulation:
+        first, second, _ = simulation
+        deploy(simulation, shop(), *simulation, hold=True)
+        caller = simulation.client() if is_client else first
+        state = caller.object(shop()) if is_client else first.machine
+        calls = [caller.call(getattr(state, name)()) for _ in range(count)]
+        bystander = caller.call(state.browse())
+        for each in calls:
+            with pytest.raises(ProcessorFailed, match=r"was applied.*'payers'.*flag") as failure:
+                each.result()
+            assert not is_temporary(failure.value)
+        bystander.result()  # another command in the same batch succeeds
+        assert call(second, 'browse') == count
+
+
+def test_bulk_call_reports_the_write_as_applied_but_failed():
+    async def pay_in_bulk(node):
+        commands = [prepare(node.machine.browse)(), prepare(node.machine.pay)()]
+        return [type(it.error) async for it in node.cluster.execute_many(commands)]
+
+    with running(OLD, 1) as simulation:
+        node = simulation.leader
+        deploy(simulation, shop(), node, hold=True)
+        errors = node.call(pay_in_bulk(node)).result()
+        assert errors == [type(None), ProcessorFailed]
+        assert call(node, 'browse') == 1
+
+
+def test_command_that_raises_keeps_its_own_error():
+    with running(OLD, 1) as simulation:
+        node = simulation.leader
+        deploy(simulation, shop(), node, hold=True)
+        with pytest.raises(ProcessorFailed, match='no funds'):
+            call(node, 'bounce')
+
+
+def test_call_whose_condition_is_false_is_not_reported_as_applied():
+    with running(OLD, 1) as simulation:
+        node = simulation.leader
+        deploy(simulation, shop(), node, hold=True)
+        first, second = [node.call(node.node.execute('pay_first?', {})) for _ in range(2)]
+        with pytest.raises(ProcessorFailed, match='was applied'):
+            first.result()
+        assert second.result() is None
 
 
 @pytest.mark.parametrize('name', ['pay', 'pay_when_open'])
@@ -232,6 +300,170 @@ def test_class_variable_of_a_new_record_is_not_a_write():
         Address.lookups += 1
         assert call(node, 'browse') == 0
         assert failures(simulation) == {}
+
+
+# New fields of a record.
+
+
+@dataclass
+class PlainOrder:
+    item: str
+
+
+@dataclass
+class NumberedOrder:
+    item: str
+    number: int = 0
+
+
+def bookshop(record, *, flag=None, stock=0):
+    """If there is a flag, the commands number the orders once it is active; '' is always active.
+
+    stock: how many orders there are at first.
+    """
+
+    def make(item):
+        is_numbered = flag is not None and (not flag or flag in context().changes)
+        return record(item=item, number=7) if is_numbered else record(item=item)
+
+    @dataclass
+    class Bookshop:
+        orders: list[record] = field(default_factory=lambda: [record('') for _ in range(stock)])
+        by_item: Dict[str, record] = field(default_factory=Dict[str, record])
+
+        @command
+        def order(self, item: str) -> None:
+            self.orders.append(make(item))
+
+        @command
+        def file(self, item: str) -> None:
+            direct(self.by_item.set)(item, make(item))
+
+        @command
+        def rename(self, item: str) -> None:
+            self.orders[0].item = item
+
+        @command
+        def ship(self) -> None:
+            self.orders.pop()
+
+        @command
+        def browse(self) -> int:
+            return len(self.orders)
+
+    return Bookshop
+
+
+@pytest.mark.parametrize(('name', 'path'), [('order', 'orders'), ('file', 'by_item.')])
+def test_write_to_a_new_field_stops_the_first_upgraded_node(name, path):
+    with running(bookshop(PlainOrder)) as simulation:
+        node = follower_of(simulation)
+        deploy(simulation, bookshop(NumberedOrder, flag=''), node)
+        with pytest.raises(OutcomeUnknown, match=f"new field 'number' in '{path}"):
+            call(node, name, 'tea')
+        assert list(failures(simulation)) == [node.name]
+
+
+def test_held_nodes_refuse_only_the_command_that_writes_to_a_new_field():
+    with running(bookshop(PlainOrder)) as simulation:
+        call(simulation.leader, 'order', 'old')  # which the new version numbers in its replay
+        deploy(simulation, bookshop(NumberedOrder, flag=''), *simulation, hold=True)
+        node = simulation.leader
+        call(node, 'rename', 'older')
+        with pytest.raises(ProcessorFailed, match=r"was applied.*field 'number'"):
+            call(node, 'order', 'tea')
+        with pytest.raises(NotInUse, match="field 'number'"):
+            call(node, 'order', 'tea')
+        call(node, 'rename', 'oldest')
+        call(node, 'ship')
+        node.call(node.node.operations.upgrade()).result()
+        call(node, 'order', 'rum')
+        assert node.machine.orders == [NumberedOrder('oldest'), NumberedOrder('rum', 7)]
+        assert failures(simulation) == {}
+
+
+def test_write_to_a_new_field_behind_a_flag_rolls_out():
+    with running(bookshop(PlainOrder)) as simulation:
+        for node in simulation:
+            deploy(simulation, bookshop(NumberedOrder, flag='numbers'), node, changes=['numbers'])
+            call(node, 'order', 'tea')
+        assert [order.number for order in node.machine.orders] == [0, 0, 7]
+
+
+@dataclass
+class OrderWithHook:
+    item: str
+    label: str = ''
+
+    def __post_init__(self):
+        self.label = self.label or self.item.upper()
+
+
+class PlainModel(pydantic.BaseModel):
+    item: str
+
+
+class ModelWithValidator(PlainModel):
+    label: str = pydantic.Field('', validate_default=True)
+    fill = pydantic.field_validator('label')(lambda label: label or 'none')
+
+
+@pydantic.dataclasses.dataclass
+class OrderWithValidator:
+    item: str
+    label: str = ''
+
+    @pydantic.model_validator(mode='after')
+    def fill(self):
+        self.label = self.label or self.item.upper()
+        return self
+
+
+@attrs.define
+class OrderWithConverter:
+    item: str
+    label: str = attrs.field(default='', converter=lambda label: label or 'none')
+
+
+@dataclass
+class OrderWithDefaults:
+    item: str
+    weight: float = 1
+    limit: float = inf
+    due: datetime = datetime(2020, 1, 1, tzinfo=ZoneInfo('Europe/Paris'))
+    tags: frozenset[str] = frozenset('shop')
+    gift: NumberedOrder = field(default_factory=lambda: NumberedOrder('card', 1))
+
+
+@pytest.mark.parametrize(
+    ('old', 'new'),
+    [
+        (PlainOrder, OrderWithHook),
+        (PlainModel, ModelWithValidator),
+        (PlainOrder, OrderWithValidator),
+        (PlainOrder, OrderWithConverter),
+        (PlainOrder, OrderWithDefaults),
+    ],
+)
+def test_field_that_its_record_fills_is_not_a_write(old, new):
+    with running(bookshop(old)) as simulation:
+        for node in simulation:
+            deploy(simulation, bookshop(new), node)
+            call(node, 'order', 'tea')
+            call(node, 'rename', 'rum')
+        assert call(node, 'browse') == 3
+        assert failures(simulation) == {}
+
+
+def test_new_field_in_a_long_list_adds_little_work_to_a_command():
+    with running(bookshop(PlainOrder, stock=500), 1) as simulation:
+        node = simulation.leader
+        deploy(simulation, bookshop(NumberedOrder, stock=500), node, hold=True)
+        call(node, 'browse')
+        inactive = count_function_calls(node)
+        node.call(node.node.operations.upgrade()).result()
+        call(node, 'browse')
+        assert inactive < 1.5 * count_function_calls(node)
 
 
 # Nested parts.

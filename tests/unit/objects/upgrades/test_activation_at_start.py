@@ -116,7 +116,7 @@ def test_nodes_that_wait_for_an_activation_do_not_make_each_other_poll_without_a
         stop_all(simulation)
         first.restart_with(shop('attribute'))
         second.restart_with(shop('attribute'))
-        first.call(first.machine.sell()).result()
+        first.call(first.machine.reserve(1)).result()
         before = simulation.network.carried
         simulation.run(5)
         assert simulation.network.carried - before < 2 * idle
@@ -145,7 +145,7 @@ def test_lone_node_does_not_lose_a_second_at_its_start(hold):
         restart_all(simulation, shop('attribute'), hold=hold)
         assert simulation.run_until(lambda: node.status.role == 'leader')
         started_at = simulation.now
-        node.call(node.machine.sell()).result()
+        node.call(node.machine.reserve(1)).result()
         assert simulation.now - started_at < 0.5
 
 
@@ -175,8 +175,8 @@ def test_wait_for_an_activation_that_never_comes_ends_and_holds_no_marker():
         simulation.run(0.1)
         assert leader.status.last_index == index + 1
         with pytest.raises(Overloaded, match='just started'):
-            last.execute('sell', timeout=0.5).result()
-        last.execute('sell', timeout=1.5).result()
+            last.execute('reserve', {'count': 1}, timeout=0.5).result()
+        last.execute('reserve', {'count': 1}, timeout=1.5).result()
 
 
 def test_first_call_on_the_files_of_an_earlier_protocol_is_applied(monkeypatch):
@@ -187,10 +187,10 @@ def test_first_call_on_the_files_of_an_earlier_protocol_is_applied(monkeypatch):
         assert simulation['n1'].execute('count', 'abc').result() == 3
 
 
-# Writes that are reset all the same.
+# Writes that are reset all the same, because their attribute is too long to search.
 
 
-@pytest.mark.parametrize('orders', [0, pytest.param(5000, marks=pytest.mark.more)])
+@pytest.mark.parametrize('orders', [500, pytest.param(5000, marks=pytest.mark.more)])
 @pytest.mark.parametrize('cause', ['upgrade', 'take_snapshot'])
 def test_discarded_write_to_a_field_is_named_once(cause, orders, caplog):
     with running(shop(), 1) as simulation:
@@ -208,6 +208,7 @@ def test_discarded_write_to_a_field_is_named_once(cause, orders, caplog):
 @pytest.mark.parametrize('flag', ['', 'sold'])
 def test_rolling_deployment_warns_unless_the_write_to_a_field_has_a_flag(flag, caplog):
     with running(shop()) as simulation:
+        call(simulation, 'reserve', 500)
         first = follower_of(simulation)
         first.restart_with(shop('field', flag), changes=['sold'])
         first.call(first.machine.sell()).result()
