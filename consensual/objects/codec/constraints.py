@@ -22,7 +22,11 @@ from consensual.objects.codec.validation import refuse_changes, run_adapter
 
 _UNIONS = typing.Union, UnionType
 
-_NO_CONSTRAINTS = {'annotated_types.Unit', 'pydantic.functional_validators.InstanceOf'}
+_NO_CONSTRAINTS = {
+    'annotated_types.Unit',
+    'pydantic.functional_validators.InstanceOf',
+    'pydantic.types.Discriminator',
+}
 """Metadata that only documents a value, or that checks what its form has checked already."""
 
 

@@ -572,3 +572,18 @@ async def test_timers_and_direct_calls_are_exempt_from_the_constraints_of_parame
     async with one_node(till := Till()):
         await till.plan()
         assert sorted(await till.wait()) == [-3, -2, -1]
+
+
+class Cat(BaseModel):
+    kind: Literal['cat']
+
+
+class Dog(BaseModel):
+    kind: Literal['dog']
+
+
+def test_discriminator_of_a_parameter_is_not_a_constraint() -> None:
+    pet = Annotated[Cat | Dog, pydantic.Discriminator('kind')]
+    cat = Cat(kind='cat')
+    assert Replica(pet).add(cat) == cat
+    assert Replica(Annotated[list[pet], Field(min_length=1)]).add([cat]) == [cat]

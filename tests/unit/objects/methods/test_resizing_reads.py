@@ -4,6 +4,7 @@ from ast import literal_eval
 from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from functools import cached_property
 from typing import Any
 
@@ -277,3 +278,18 @@ async def test_cost_of_a_query_does_not_grow_with_the_number_of_queues() -> None
         return calls[0]
 
     assert count(3) == count(0)
+
+
+@pytest.mark.parametrize('kind', [float, Decimal])
+async def test_nan_beside_a_defaultdict_is_not_a_change(kind) -> None:
+    @dataclass
+    class Stats(Scores):
+        mean: kind = kind(0)
+
+        @command
+        def clear(self) -> None:
+            self.mean = kind('nan')
+
+    async with one_node(Stats()) as cluster:
+        await cluster.state.clear()
+        assert await cluster.state.score() == 0
