@@ -101,10 +101,8 @@ def refuse_changes(
         again = validated  # a final value would have been rejected, too
     for name in changed:
         if _is_kept(validated.get(name), again.get(name)):
-            raise Misfit(
-                ' would be changed by a validator: send the normalised value. If it is final '
-                'already, make "$exact":true the first key of the JSON arguments'
-            ).at(f'.{name}')
+            reason = ' would be changed by a validator: send the normalised value'
+            raise Misfit(reason).at(f'.{name}')
 
 
 def _is_kept(given: Any, result: Any) -> bool:

@@ -396,7 +396,7 @@ def test_json_is_refused_if_a_validator_would_change_it(kind: str) -> None:
     replica = Replica(type_)
     replica.admit(f'{{"value":{{"inner_part":{final}}}}}')
     replica.admit(f'{{"$exact":true,"value":{{"inner_part":{raw}}}}}')
-    with pytest.raises(ValueError, match=r'value.inner_part .*normalised.*\$exact') as caught:
+    with pytest.raises(ValueError, match=r'value.inner_part .*normalised value$') as caught:
         replica.admit(f'{{"value":{{"inner_part":{raw}}}}}')
     assert 'secret' not in str(caught.value).lower()
 

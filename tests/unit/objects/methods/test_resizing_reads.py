@@ -282,9 +282,11 @@ async def test_cost_of_a_query_does_not_grow_with_the_number_of_queues() -> None
 
 @pytest.mark.parametrize('kind', [float, Decimal])
 async def test_nan_beside_a_defaultdict_is_not_a_change(kind) -> None:
+    zero = kind(0)
+
     @dataclass
     class Stats(Scores):
-        mean: kind = kind(0)
+        mean: kind = zero
 
         @command
         def clear(self) -> None:
