@@ -94,11 +94,19 @@ def test_last_node_of_a_deployment_waits_for_the_activation():
 
 @pytest.mark.parametrize('seconds', [2.0, 2.3, 2.6])
 def test_last_node_of_a_deployment_does_not_wait_for_the_next_poll_of_the_leader(seconds):
-    """The leader polls once a second, and the restarts meet different moments of its pause."""
-    with running(shop()) as simulation:
-        for node in sorted(simulation, key=lambda node: node is not simulation.leader):
-            simulation.run(seconds)
-            node.restart_with(shop('attribute'))
+    """The leader polls once a second, and the last restart meets different moments of its pause.
+
+    Only a flag is added, because the check of an edited source prompts the leader, too.
+    """
+    version = shop('attribute', flag='counting')
+    with running(version) as simulation:
+        first, second, node = simulation
+        for each in first, second:
+            each.restart_with(version, changes=['counting'])
+            simulation.run(5)
+        first.call(first.node.operations.transfer_leadership(first.url)).result()
+        simulation.run(seconds)
+        node.restart_with(version, changes=['counting'])
         node.ensure_linearizable().result()
         started_at = simulation.now
         node.call(node.machine.sell()).result()

@@ -220,7 +220,7 @@ async def test_leader_that_is_elected_again_gives_no_all_clear_for_a_dead_voter(
         await cluster['a'].operations.transfer_leadership(cluster['b'].url)
         await cluster['b'].operations.transfer_leadership(cluster['a'].url)
         await asyncio.sleep(100)
-    assert 'no longer a problem: c is' not in caplog.text
+    assert 'no longer' not in caplog.text
 
 
 async def test_node_without_a_leader_gives_no_all_clear_for_its_peers(caplog) -> None:
