@@ -19,6 +19,12 @@ SECOND_CLUSTERS = (
         'solo_is_refused_on_a_node_that_has_restarted_as_a_member',
     ),
     _mutant(
+        'removed_member_creates_no_cluster',
+        Edit('core/membership.py', 'is_notified or is_unreachable or', 'is_notified or'),
+        RULES,
+        'notice_of_a_removal_does_not_make_an_empty_node_a_member',
+    ),
+    _mutant(
         'unlisted_leader_takes_an_empty_node',
         Edit('core/routing.py', 'and _awaits_other_cluster(state, route):', 'and False:'),
         RULES,

@@ -326,6 +326,15 @@ async def test_wiped_founder_learns_that_it_is_a_member(names):
             assert member in list(names[1:])
 
 
+async def test_notice_of_a_removal_does_not_make_an_empty_node_a_member():
+    async with NodeCluster('abc') as cluster:
+        cluster.crash('c')
+        await cluster['a'].operations.detach_nodes(urls_of('c'))
+        c = await start_empty(cluster, 'c')
+        async with listen_for_members(c.operations, 11 * HEARTBEAT) as member:
+            assert member == ''
+
+
 @pytest.mark.parametrize('creates_cluster', [True, False])
 async def test_calls_wait_while_a_node_listens_for_members(creates_cluster):
     async with NodeCluster('') as cluster:
