@@ -20,9 +20,15 @@ SECOND_CLUSTERS = (
     ),
     _mutant(
         'removed_member_creates_no_cluster',
-        Edit('core/membership.py', 'is_notified or is_unreachable or', 'is_notified or'),
+        Edit('core/raft.py', ' and not _is_notice_of_removal(request):', ':'),
         RULES,
         'notice_of_a_removal_does_not_make_an_empty_node_a_member',
+    ),
+    _mutant(
+        'uncommitted_removal_frees_the_address',
+        Edit('core/replication.py', ' and removed_at <= state.commit_index else', ' else'),
+        'tests/unit/raft/paper/test_6_removal.py',
+        'messages_to_a_removed_node_say_so_once_the_removal_is_committed',
     ),
     _mutant(
         'unlisted_leader_takes_an_empty_node',

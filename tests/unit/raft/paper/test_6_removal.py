@@ -176,6 +176,17 @@ def test_removed_follower_detaches_and_keeps_its_log():
     assert list(leader.leader.peers) == ['b1']
 
 
+def test_messages_to_a_removed_node_say_so_once_the_removal_is_committed():
+    """Until then the cluster may still need the node, so no other cluster may use its address."""
+    core = settled_leader()
+    core.begin_to_detach('c')
+    for is_committed in False, False, True:  # C_old,new; C_new; C_new is committed
+        core.time_out()
+        assert (core.drain(AppendEntries, to='c')[-1].is_removed is True) == is_committed
+        for request in core.drain(AppendEntries, to='b'):
+            core.reply(request, acknowledge(request))
+
+
 def test_removed_node_that_was_unreachable_is_informed_when_it_asks_for_votes():
     """It does not disturb the cluster, and the term stays the same (§6)."""
     cluster = CoreCluster({'a': [1], 'b': [1], 'c': [1]})

@@ -172,19 +172,9 @@ class TestUrls:
 
     async def test_urls_contain_a_removed_node_until_it_knows_of_its_removal(self) -> None:
         async with NodeCluster('abc') as cluster:
-            cluster.network.add(hang, receiver='c')
-            assert await cluster['a'].detach_nodes(urls_of('c')) is None
-            assert url_of('c') in cluster['a'].sender.urls
-            cluster.network.heal()
-            await cluster.until(
-                lambda: cluster['c'].status.role == 'detached', seconds=20 * ELECTION_TIMEOUT
-            )
-
-    async def test_urls_lose_an_unreachable_removed_node_which_still_learns_of_it(self) -> None:
-        async with NodeCluster('abc') as cluster:
             cluster.network.cut_off('c')
             assert await cluster['a'].detach_nodes(urls_of('c')) is None
-            assert url_of('c') not in cluster['a'].sender.urls
+            assert url_of('c') in cluster['a'].sender.urls
             cluster.network.heal()
             await cluster.until(
                 lambda: cluster['c'].status.role == 'detached', seconds=20 * ELECTION_TIMEOUT
