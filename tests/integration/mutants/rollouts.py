@@ -88,7 +88,7 @@ ROLLOUTS = (
         (
             'validator_counts_as_a_write',
             Edit(ATTRIBUTES, 'form.is_model or form.is_validated', 'False'),
-            'field_that_its_record_fills_is_not_a_write',
+            'field_that_a_pydantic_validator_fills_is_not_a_write',
         ),
         (
             'converter_counts_as_a_write',

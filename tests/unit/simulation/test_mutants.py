@@ -6,11 +6,11 @@ Each scenario also runs without the error, and must break no invariant then. For
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from consensual.raft.commands.handlers import Outcome
 from consensual.raft.core import (
     commitment,
     durability,
@@ -135,7 +135,7 @@ def treats_every_command_as_applied(patch: Patch) -> None:
     def find(self: Any, command: Any) -> Any:
         session = original(self, command)
         if session is not None:
-            session.outcomes[command.sequence] = SimpleNamespace(value=None, error=None)
+            session.outcomes[command.sequence] = Outcome(None)
         return session
 
     patch.setattr(sessions.Sessions, 'find', find)

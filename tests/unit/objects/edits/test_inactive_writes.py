@@ -8,7 +8,6 @@ from typing import ClassVar
 from zoneinfo import ZoneInfo
 
 import attrs
-import pydantic
 import pytest
 
 from consensual import (
@@ -399,26 +398,6 @@ class OrderWithHook:
         self.label = self.label or self.item.upper()
 
 
-class PlainModel(pydantic.BaseModel):
-    item: str
-
-
-class ModelWithValidator(PlainModel):
-    label: str = pydantic.Field('', validate_default=True)
-    fill = pydantic.field_validator('label')(lambda label: label or 'none')
-
-
-@pydantic.dataclasses.dataclass
-class OrderWithValidator:
-    item: str
-    label: str = ''
-
-    @pydantic.model_validator(mode='after')
-    def fill(self):
-        self.label = self.label or self.item.upper()
-        return self
-
-
 @attrs.define
 class OrderWithConverter:
     item: str
@@ -435,17 +414,7 @@ class OrderWithDefaults:
     gift: NumberedOrder = field(default_factory=lambda: NumberedOrder('card', 1))
 
 
-@pytest.mark.parametrize(
-    ('old', 'new'),
-    [
-        (PlainOrder, OrderWithHook),
-        (PlainModel, ModelWithValidator),
-        (PlainOrder, OrderWithValidator),
-        (PlainOrder, OrderWithConverter),
-        (PlainOrder, OrderWithDefaults),
-    ],
-)
-def test_field_that_its_record_fills_is_not_a_write(old, new):
+def assert_rolls_out(old, new):
     with running(bookshop(old)) as simulation:
         for node in simulation:
             deploy(simulation, bookshop(new), node)
@@ -453,6 +422,35 @@ def test_field_that_its_record_fills_is_not_a_write(old, new):
             call(node, 'rename', 'rum')
         assert call(node, 'browse') == 3
         assert failures(simulation) == {}
+
+
+@pytest.mark.parametrize('new', [OrderWithHook, OrderWithConverter, OrderWithDefaults])
+def test_field_that_its_record_fills_is_not_a_write(new):
+    assert_rolls_out(PlainOrder, new)
+
+
+def test_field_that_a_pydantic_validator_fills_is_not_a_write():
+    pydantic = pytest.importorskip('pydantic')
+
+    class PlainModel(pydantic.BaseModel):
+        item: str
+
+    class ModelWithValidator(PlainModel):
+        label: str = pydantic.Field('', validate_default=True)
+        fill = pydantic.field_validator('label')(lambda label: label or 'none')
+
+    @pydantic.dataclasses.dataclass
+    class OrderWithValidator:
+        item: str
+        label: str = ''
+
+        @pydantic.model_validator(mode='after')
+        def fill(self):
+            self.label = self.label or self.item.upper()
+            return self
+
+    assert_rolls_out(PlainModel, ModelWithValidator)
+    assert_rolls_out(PlainOrder, OrderWithValidator)
 
 
 def test_new_field_in_a_long_list_adds_little_work_to_a_command():

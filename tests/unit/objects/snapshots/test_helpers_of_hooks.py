@@ -10,7 +10,6 @@ from functools import cached_property
 from operator import methodcaller
 from random import Random, SystemRandom
 
-import numpy as np
 import pytest
 
 from consensual import command
@@ -130,7 +129,7 @@ def test_snapshot_fails_once_a_cached_helper_has_advanced(name, is_nested):
         SystemRandom,
         lambda: 'memo',
         lambda: array('d', [float('nan')]),
-        lambda: np.array([object()]),
+        lambda: pytest.importorskip('numpy').array([object()]),
         lambda: io.BufferedReader(io.BytesIO()),
     ],
 )
