@@ -16,7 +16,7 @@ from run_tests import PYTEST, in_parallel
 
 FOLDER = ROOT / 'build' / 'oldest'
 TOOLS = (
-    *('attrs', 'grpcio', 'hypothesis', 'looptime', 'psutil', 'trustme'),
+    *('attrs', 'grpcio', 'hypothesis', 'looptime', 'numpy', 'psutil', 'trustme'),
     *('pytest', 'pytest-asyncio', 'pytest-xdist'),
 )
 STEPS = {
