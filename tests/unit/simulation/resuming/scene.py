@@ -11,6 +11,7 @@ no more tasks than when they were idle.
 """
 
 import asyncio
+import gc
 from collections import Counter, defaultdict
 from contextlib import suppress
 from dataclasses import field, make_dataclass
@@ -277,7 +278,10 @@ def cancel_repeatedly(scene, outage):
     simulation, survivor = scene.simulation, scene.survivor
     idle_tasks = _count_tasks(simulation)
     readers = {row.name: Reader(scene.random) for row in scene.iterators}
-    calls = [scene.spawn(survivor, row, row.read, readers[row.name]) for row in scene.iterators]
+    calls = [
+        scene.spawn(survivor, row, _read_and_drop, row, readers[row.name])
+        for row in scene.iterators
+    ]
     observer = scene.followers[0]
     readers['Node.watch'] = Reader(scene.random)
     calls.append(observer.spawn('Node.watch', read_statuses(observer.node, readers['Node.watch'])))
@@ -303,13 +307,24 @@ def cancel_repeatedly(scene, outage):
         if call.is_done:
             scene.failures.append(('all', f'an impatient caller has ended: {call}'))
         call.cancel()
-    for name, reader in readers.items():
-        if reader.seen != reader.expected:
-            scene.failures.append((name, f'it yielded {reader.seen}, not {reader.expected}'))
+    scene.failures += [
+        (name, f'it yielded {reader.seen}, not {reader.expected}')
+        for name, reader in readers.items()
+        if reader.seen != reader.expected
+    ]
+    if outage:  # its errors form cycles with their futures, and their tracebacks hold the watches
+        simulation.run(0.01)
+        gc.collect()
     simulation.run(CLEANUP_TIME)
     if left := _count_leaked_tasks(simulation, idle_tasks):
         scene.failures.append(('all', f'tasks are left on the nodes: {dict(left)}'))
     scene.begin(survivor, scene.other)
+
+
+async def _read_and_drop(at, row, reader):
+    # A polled watch runs until it is dropped. A cancelled `Call` would keep it in its traceback.
+    with suppress(asyncio.CancelledError):
+        await row.read(at, reader)
 
 
 async def _call_impatiently(at, row, random):
