@@ -12,6 +12,7 @@ import pytest
 
 from consensual import NodeStopped, OutcomeUnknown
 from consensual.testing import Simulation
+from consensual.testing.simulation import process
 from tests.support.ledger import Ledger
 from tests.support.marks import seeds
 
@@ -24,6 +25,12 @@ pytestmark = [
     pytest.mark.parametrize('seed', seeds(quick=1, more=4, total=12)),
     pytest.mark.parametrize('load', ['idle', 'busy']),
 ]
+
+
+@pytest.fixture(autouse=True)
+def fast_threads(monkeypatch):
+    """Each stop computes a digest in a thread. Three slow ones would look like a timer."""
+    monkeypatch.setattr(process, 'THREAD_TIME', 0.01)
 
 
 @dataclass
