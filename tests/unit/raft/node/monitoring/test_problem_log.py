@@ -233,3 +233,68 @@ async def test_node_without_a_leader_gives_no_all_clear_for_its_peers(caplog) ->
         cluster.crash('c')
         await asyncio.sleep(100)
     assert 'no longer a problem: c is a voter' not in caplog.text
+
+
+def waits_in(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [text for text in warnings_in(caplog) if ' is waiting for ' in text]
+
+
+@pytest.mark.more
+async def test_node_without_a_leader_names_the_nodes_that_do_not_reply(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """It names them at the start, later also the causes, and both again after the next outage."""
+    async with NodeCluster('abcde') as cluster:
+        for _ in range(2):
+            await asyncio.gather(*(node.stop() for node in cluster.nodes.values()))
+            caplog.clear()
+            await cluster['a'].start()
+            await asyncio.sleep(25)
+            assert waits_in(caplog) == ['a is waiting for b, c, d, e']
+            await asyncio.sleep(15)
+            assert waits_in(caplog)[1:] == [waits_for('bcde')]
+            await cluster['b'].start()
+            await asyncio.sleep(40)
+            assert set(waits_in(caplog)[2:]) == {
+                'b is waiting for c, d, e',
+                waits_for('cde').replace('a', 'b', 1),
+            }
+            assert {record.levelno for record in caplog.records[-2:]} == {logging.WARNING}
+            await cluster['c'].start()
+            await cluster.until_led('abc')
+            await asyncio.sleep(6)
+            assert len(waits_in(caplog)) == 4
+
+
+def waits_for(names: str, reason: str = 'the node at memory://{} is stopped') -> str:
+    """Return the warning of node a. It has the reason, because the other nodes may refuse it."""
+    obstacles = [f'{name} does not reply ({reason.format(name)})' for name in names]
+    return f'a is waiting for the other nodes: {"; ".join(obstacles)}'
+
+
+@pytest.mark.more
+async def test_short_time_without_a_leader_is_not_reported(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """Nor does a new node wait for a leader, as it is not in a cluster."""
+    async with NodeCluster('abc', idle='d') as cluster:
+        await cluster['d'].start()
+        for _ in range(5):
+            cluster.network.cut_off(*'abc')
+            await asyncio.sleep(4)
+            cluster.network.heal()
+            await asyncio.sleep(7)
+        assert waits_in(caplog) == []
+
+
+@pytest.mark.more
+async def test_each_outage_is_reported(caplog: pytest.LogCaptureFixture) -> None:
+    async with NodeCluster('abc', heartbeat=0.5) as cluster:
+        await asyncio.sleep(10)  # the start is over
+        for _ in range(2):
+            caplog.clear()
+            cluster.network.cut_off('a')
+            await asyncio.sleep(30)
+            assert waits_in(caplog) == [waits_for('bc', 'the link is cut')]
+            cluster.network.heal()
+            await asyncio.sleep(10)

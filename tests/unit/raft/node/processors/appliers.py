@@ -69,7 +69,7 @@ def apply_each(applier: Applier, *entries: Entry) -> None:
     """
     for index, entry in enumerate(entries, applier.applied_index + 1):
         applier.add_committed(index, [entry])
-        applier.run()
+        applier.worker.run()
 
 
 def snapshot_of(index: int, *words: str) -> Snapshot:

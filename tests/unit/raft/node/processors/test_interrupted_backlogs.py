@@ -55,7 +55,7 @@ class SlowWords(WordList):
 
 def commit(applier, entries, first=1):
     applier.add_committed(first, entries)
-    applier.run()
+    applier.worker.run()
 
 
 async def begin(entries=LOG):
