@@ -7,13 +7,16 @@ import pytest
 from pydantic import BaseModel, Field
 
 from consensual import Conversion, NotInUse, register_type
+from consensual.raft import RELEASE
 from tests.support.objects.holders import Replica
 
 if TYPE_CHECKING:
     from socket import socket
 
 
-@pytest.mark.parametrize(('protocol', 'flags'), [(7, {'id'}), (8, {'id', 'tier'})])
+@pytest.mark.parametrize(
+    ('protocol', 'flags'), [(7, {'id'}), (8, {'id', 'tier'}), (RELEASE, {'id', 'tier'})]
+)
 def test_declared_extra_field_keeps_its_flag_from_protocol_version_8_on(protocol, flags):
     class Old(BaseModel, extra='allow'):
         id: int
@@ -38,7 +41,7 @@ class Declared(Open):
     level: int = Field(1, gt=0)
 
 
-@pytest.mark.parametrize(('protocol', 'tier'), [(9, None), (10, 'gold')])
+@pytest.mark.parametrize(('protocol', 'tier'), [(9, None), (RELEASE, 'gold')])
 @pytest.mark.parametrize('flag', ['', '"$exact":true,'])
 def test_declared_extra_field_has_its_value_from_protocol_version_10_on(protocol, tier, flag):
     old = Replica(Open, protocol=protocol)

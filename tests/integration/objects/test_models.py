@@ -17,6 +17,7 @@ from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.comparison import FEW
 from consensual.objects.codec.defaults import default_of
 from consensual.objects.machine import ObjectMachine
+from consensual.raft import RELEASE
 from consensual.raft.errors import InvalidParameters, NotInUse
 from consensual.raft.large_state.chunks import SIZE
 from consensual.raft.schema.compatibility import find_missing
@@ -223,7 +224,7 @@ def test_json_can_leave_out_the_defaults_of_a_pydantic_dataclass(has_slots: bool
         replica.admit('{"value":{}}')
 
 
-@pytest.mark.parametrize('protocol', [3, 4])
+@pytest.mark.parametrize('protocol', [3, 4, RELEASE])
 def test_model_knows_which_fields_the_json_had(protocol: int) -> None:
     replica = Replica(Person, protocol=protocol)
     text = '{"value":{"name":"a","age":0}}'

@@ -30,6 +30,7 @@ from consensual import (
     query,
     register_type,
 )
+from consensual.raft import RELEASE
 from consensual.testing.free_ports import free_url
 from tests.support.objects.clusters import one_node, use_protocol
 from tests.support.objects.holders import Replica
@@ -197,7 +198,7 @@ KINDS = {
 }
 
 
-@pytest.mark.parametrize('protocol', [3, 10])
+@pytest.mark.parametrize('protocol', [3, RELEASE])
 @pytest.mark.parametrize('kind', KINDS)
 def test_json_is_refused_only_if_it_violates_a_constraint(kind: str, protocol: int) -> None:
     type_, template = KINDS[kind]
@@ -331,7 +332,7 @@ async def test_timer_is_not_validated_so_that_it_replays_as_it_ran(name: str) ->
         assert await bank.wait() == [-1]
 
 
-@pytest.mark.parametrize('protocol', [1, 3, 10])
+@pytest.mark.parametrize('protocol', [1, 3, RELEASE])
 @pytest.mark.asyncio
 async def test_typed_dataclass_arrives_under_any_protocol_version(protocol, monkeypatch) -> None:
     use_protocol(monkeypatch, protocol)
@@ -498,7 +499,7 @@ PARAMETERS = {
 }
 
 
-@pytest.mark.parametrize('protocol', [3, 10])
+@pytest.mark.parametrize('protocol', [3, RELEASE])
 @pytest.mark.parametrize('kind', PARAMETERS)
 def test_constraint_of_a_parameter_is_enforced_before_the_log(kind: str, protocol: int) -> None:
     type_, valid, invalid = PARAMETERS[kind]

@@ -7,6 +7,7 @@ import pytest
 
 from consensual import Lease, direct
 from consensual.collections import Barrier
+from consensual.raft import RELEASE
 from consensual.testing import Simulation, check_commands
 from tests.support.objects.clusters import three_nodes, use_protocol
 from tests.support.objects.shelf import in_virtual_time
@@ -70,7 +71,7 @@ def test_old_caller_counts_as_confirmed_and_a_surplus_one_stays_for_the_next_rou
     assert (barrier.round, answer(barrier, A), barrier.count) == (1, 1, 0)
 
 
-@pytest.mark.parametrize('protocol', [3, 4])
+@pytest.mark.parametrize('protocol', [3, 4, RELEASE])
 @in_virtual_time
 @pytest.mark.more
 async def test_crowd_passes_in_full_rounds_without_a_delay(protocol: int, monkeypatch) -> None:

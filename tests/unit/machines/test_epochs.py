@@ -6,6 +6,7 @@ A new cluster has lost the latest entries, so it uses their indexes again; see `
 import pytest
 
 from consensual.machines import KeyValueStore, Lock
+from consensual.raft import RELEASE
 from tests.support.driven import DrivenMachine
 
 NEW_CLUSTER = 1_000_000
@@ -18,17 +19,14 @@ def lose_the_end(machine: DrivenMachine, backup: DrivenMachine) -> None:
     machine.term = NEW_CLUSTER
 
 
-@pytest.fixture(name='locks')
-def make_locks() -> DrivenMachine:
-    locks = DrivenMachine(Lock())
-    locks.in_use = frozenset(['consensual 2'])
-    return locks
+@pytest.fixture(name='locks', params=[2, RELEASE])
+def make_locks(request: pytest.FixtureRequest) -> DrivenMachine:
+    return DrivenMachine(Lock(), protocol=request.param)
 
 
-@pytest.fixture(name='store')
-def make_store() -> DrivenMachine:
-    store = DrivenMachine(KeyValueStore())
-    store.in_use = frozenset(['consensual 2'])
+@pytest.fixture(name='store', params=[2, RELEASE])
+def make_store(request: pytest.FixtureRequest) -> DrivenMachine:
+    store = DrivenMachine(KeyValueStore(), protocol=request.param)
     store.expire()
     store.wait(1.0)
     return store
@@ -46,9 +44,9 @@ def test_token_is_greater_than_all_that_were_lost(locks: DrivenMachine) -> None:
 
 def test_tokens_are_indexes_until_consensual_2_is_in_use(locks: DrivenMachine) -> None:
     """Nodes of `consensual 1` must have the same state."""
-    locks.in_use, locks.term = frozenset(), NEW_CLUSTER
+    locks.protocol, locks.term = 1, NEW_CLUSTER
     assert locks.acquire(name='a', owner='x', ttl=1)['token'] == 1
-    locks.in_use = frozenset(['consensual 2'])
+    locks.protocol = 2
     assert locks.acquire(name='a', owner='x', ttl=1)['token'] == 1
     assert locks.acquire(name='b', owner='x', ttl=1)['token'] > 100_000_000_000
 

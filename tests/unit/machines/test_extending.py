@@ -82,7 +82,7 @@ async def test_lock_is_freed_and_has_a_lease_if_its_end_is_noticed(kind: type, w
 
 
 @pytest.mark.asyncio
-@pytest.mark.parametrize('protocol', [3, 4])
+@pytest.mark.parametrize('protocol', [3, 4, RELEASE])
 async def test_lock_that_an_earlier_client_has_left_is_free_from_protocol_4_on(
     protocol: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -92,7 +92,7 @@ async def test_lock_that_an_earlier_client_has_left_is_free_from_protocol_4_on(
             for lease in holder, waiter:
                 await client.execute('request', {'name': 'x', 'lease': lease})
         result = await client.execute('acquire', {'name': 'x', 'owner': 'next', 'ttl': 1})
-    assert result['acquired'] is (protocol == 4)
+    assert result['acquired'] is (protocol >= 4)
 
 
 @pytest.mark.asyncio

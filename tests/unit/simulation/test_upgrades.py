@@ -14,7 +14,7 @@ from tests.unit.simulation.upgrade_histories import run
 
 @pytest.mark.parametrize('seed', seeds(quick=2, more=12, total=24))
 @pytest.mark.more
-def test_nodes_of_three_releases_stay_equal_and_can_be_upgraded(seed: int) -> None:
+def test_nodes_of_several_releases_stay_equal_and_can_be_upgraded(seed: int) -> None:
     run(seed, steps=8)
 
 

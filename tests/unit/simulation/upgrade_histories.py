@@ -1,4 +1,4 @@
-"""Random histories of upgrades: real nodes with three releases and programs of users.
+"""Random histories of upgrades: real nodes with four releases and programs of users.
 
 Nodes are started with other versions at random, also with earlier ones. They crash, are cut off,
 join, leave and lose disks. Clusters begin again by `solo()`, or with a backup. Operators request
@@ -21,6 +21,7 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from consensual.raft import RELEASE
 from consensual.raft.core import upgrades
 from consensual.raft.core.effects import Stored
 from consensual.raft.core.versions import find_missing, has_all
@@ -52,7 +53,7 @@ class History(MixedCluster):
         self.backup: tuple[Stored, set[int]] | None = None
         self._changes: list[Call[Any]] = []  # membership changes that may not have ended
         self._detached = {*NAMES} - {*FOUNDERS}  # nodes that can be erased
-        self._target = self._draw([2, 3])
+        self._target = self._draw([2, 3, RELEASE])
 
     def _draw(self, releases: Sequence[int]) -> Version:
         return Version(self.random.choice(releases), self.random.randrange(len(PROGRAMS)))
@@ -61,7 +62,7 @@ class History(MixedCluster):
 
     def found(self) -> None:
         """Found a cluster of nodes with different versions."""
-        versions = [self._draw([2, 3]) for _ in FOUNDERS]
+        versions = [self._draw([2, 3, RELEASE]) for _ in FOUNDERS]
         if self.random.random() < 0.5:
             # While a node of release 1 is a member, the program of the user must not change.
             versions = [Version(self.random.choice([1, 1, 2]), 0) for _ in FOUNDERS]

@@ -17,6 +17,7 @@ from consensual import (
 )
 from consensual.collections import JobStatus, Queue, QueueSizes, Retry
 from consensual.collections import queue as queue_module
+from consensual.raft import RELEASE
 from tests.support.objects.job_steps import fail_next
 from tests.support.objects.shelf import in_virtual_time
 from tests.support.objects.workers import Audited, now, one_node, working
@@ -203,7 +204,7 @@ async def test_run_now_keeps_the_attempts_and_leaves_no_timer_behind():
         assert (starts, (await queue.status(job)).attempts) == ([0, 100, 700], 3)
 
 
-@pytest.mark.parametrize('protocol', [9, 10])
+@pytest.mark.parametrize('protocol', [9, RELEASE])
 @pytest.mark.parametrize(
     ('command', 'parameters'),
     [
@@ -222,7 +223,7 @@ def test_bulk_change_ends_backoffs_and_spares_jobs_that_have_never_run(
     lease = {'lease': replica.apply('open_lease', [])}
     replica.apply('letters.claim', lease)
     replica.apply(f'letters.{command}', lease | parameters)
-    replica.activate(10)
+    replica.activate(RELEASE)
     change = {'change': 'end_backoff', 'ids': [1, 2, 3]}
     assert replica.apply('letters.consensual_change', change) == 1
     states = [job['state'] for job in replica.ask('letters.list_jobs')['jobs']]

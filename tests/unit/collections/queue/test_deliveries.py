@@ -10,6 +10,7 @@ from consensual import Lease, command, context, direct
 from consensual.collections import Queue, Retry
 from consensual.collections.queue.jobs import DONE, RETURNED, Outcome
 from consensual.collections.queue.steps import deliveries
+from consensual.raft import RELEASE
 from consensual.raft.schedule import state as schedule
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import use_protocol
@@ -200,7 +201,9 @@ class Edited(Queue[int]):
         return context().time
 
 
-@pytest.mark.parametrize(('protocol', 'postponed', 'starts'), [(6, 0, []), (7, 1, []), (8, 1, [1])])
+@pytest.mark.parametrize(
+    ('protocol', 'postponed', 'starts'), [(6, 0, []), (7, 1, []), (8, 1, [1]), (RELEASE, 1, [1])]
+)
 async def test_active_protocol_decides_what_is_recorded(protocol, postponed, starts, monkeypatch):
     use_protocol(monkeypatch, protocol)
     async with serving(1, 2) as (_, queue, *leases):

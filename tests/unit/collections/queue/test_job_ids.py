@@ -4,6 +4,7 @@ import pytest
 
 from consensual import Cluster
 from consensual.collections import Queue
+from consensual.raft import RELEASE
 from consensual.storage.backup import write_backup
 from tests.support.objects.clusters import PEERS, one_node, use_protocol
 
@@ -24,7 +25,7 @@ async def test_ids_after_a_restore_are_greater_than_the_lost_ones(tmp_path):
         assert await new.state.put('next') == first + 1
 
 
-@pytest.mark.parametrize(('protocol', 'expected'), [(3, 2), (4, 10**11 + 1)])
+@pytest.mark.parametrize(('protocol', 'expected'), [(3, 2), (4, 10**11 + 1), (RELEASE, 10**11 + 1)])
 async def test_ids_jump_after_solo_from_protocol_4_on(monkeypatch, protocol, expected):
     use_protocol(monkeypatch, protocol)
     async with one_node(Queue[str]()) as cluster:

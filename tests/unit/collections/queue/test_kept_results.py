@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from consensual.collections import JobStatus, Queue
-from consensual.raft import Gauge
+from consensual.raft import RELEASE, Gauge
 from tests.support.marks import in_virtual_time
 from tests.support.objects.clusters import use_protocol
 from tests.support.objects.job_steps import keep_result
@@ -45,7 +45,8 @@ async def test_migration_must_keep_the_timer_of_a_result_of_protocol_4(tmp_path,
 
 
 @pytest.mark.parametrize(
-    ('protocol', 'store'), [(4, 'consensual_ledger'), (9, 'consensual_results')]
+    ('protocol', 'store'),
+    [(4, 'consensual_ledger'), (9, 'consensual_results'), (RELEASE, 'consensual_results')],
 )
 async def test_result_that_a_migration_has_shortened_frees_its_part_of_the_quota(
     protocol, store, tmp_path, monkeypatch

@@ -10,6 +10,7 @@ from consensual import command, direct
 from consensual.collections import JobPage, Queue
 from consensual.collections.queue.jobs import Job
 from consensual.collections.queue.steps.listing import MAX_JOBS, PAGE_SIZE
+from consensual.raft import RELEASE
 from tests.support.objects.clusters import use_protocol
 from tests.support.objects.job_steps import fail_next
 from tests.support.objects.shelf import in_virtual_time
@@ -47,7 +48,7 @@ async def test_each_job_is_listed_in_its_state_by_id():
     assert (delayed.id, round(delayed.ready_at - failed.failed_at)) == (4, 600)
 
 
-@pytest.mark.parametrize('protocol', [3, 4, 5])
+@pytest.mark.parametrize('protocol', [3, 4, 5, RELEASE])
 @in_virtual_time
 async def test_page_ends_with_the_job_that_fills_it(protocol, monkeypatch):
     use_protocol(monkeypatch, protocol)

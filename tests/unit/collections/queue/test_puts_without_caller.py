@@ -7,6 +7,7 @@ import pytest
 
 from consensual import Lease, command, context, direct, on_lease_end, with_timeout
 from consensual.collections import Queue
+from consensual.raft import RELEASE
 from tests.support.objects.shelf import in_virtual_time
 from tests.support.objects.workers import one_node
 from tests.unit.collections.queue.histories import Replica
@@ -56,7 +57,7 @@ async def test_timer_and_end_of_a_lease_add_their_jobs_to_a_full_queue(how):
             await with_timeout(office.mails.put, 1)('from a caller')
 
 
-@pytest.mark.parametrize(('protocol', 'ready'), [(9, 1), (10, 2)])
+@pytest.mark.parametrize(('protocol', 'ready'), [(9, 1), (RELEASE, 2)])
 def test_timer_exceeds_the_size_only_from_protocol_10_on(protocol, ready):
     replica = Replica(protocol)
     replica.apply('letters.configure', {'max_size': 1})

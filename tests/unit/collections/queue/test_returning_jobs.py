@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from consensual.collections import PostponeJob, Queue, RetryJob
+from consensual.raft import RELEASE
 from tests.support.objects.shelf import in_virtual_time
 from tests.support.objects.workers import one_node, working
 from tests.unit.collections.queue.histories import Replica
@@ -17,7 +18,7 @@ RETURNS = {
 }
 
 
-def replica_with_jobs(items, *, protocol=10):
+def replica_with_jobs(items, *, protocol=RELEASE):
     replica = Replica(protocol)
     replica.apply('letters.configure', {'max_attempts': None})
     replica.apply('letters.put_many', {'items': list(items)})
@@ -44,7 +45,7 @@ def take_all(replica):
 
 @pytest.mark.parametrize('how', RETURNS)
 @pytest.mark.parametrize(
-    ('protocol', 'returns', 'order'), [(10, 4, 'abc'), (10, 5, 'bca'), (9, 5, 'abc')]
+    ('protocol', 'returns', 'order'), [(RELEASE, 4, 'abc'), (RELEASE, 5, 'bca'), (9, 5, 'abc')]
 )
 def test_job_loses_its_place_at_its_fifth_return(how, protocol, returns, order):
     replica = replica_with_jobs('abc', protocol=protocol)

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from consensual.collections import FailJob, JobStatus, Queue
+from consensual.raft import RELEASE
 from tests.support.objects.clusters import use_protocol
 from tests.support.objects.shelf import in_virtual_time
 from tests.support.objects.workers import one_node, working
@@ -31,7 +32,7 @@ async def finish_together(results):
             return ends, cluster.node.status.last_count - before
 
 
-@pytest.mark.parametrize(('protocol', 'commands'), [(4, 4), (5, 1)])
+@pytest.mark.parametrize(('protocol', 'commands'), [(4, 4), (5, 1), (RELEASE, 1)])
 @in_virtual_time
 async def test_results_and_failures_share_a_command_from_protocol_5(
     protocol, commands, monkeypatch

@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from consensual import LockLost, check_held
+from consensual.raft import RELEASE
 from tests.support.objects.clusters import one_node, use_protocol
 from tests.unit.raft.node.blockable import on_blockable_loop
 
@@ -28,7 +29,7 @@ async def pass_turns(count):
 
 
 @pytest.mark.parametrize('call', [hold, run_job])
-@pytest.mark.parametrize('protocol', [2, 3])
+@pytest.mark.parametrize('protocol', [2, 3, RELEASE])
 @on_blockable_loop
 async def test_work_never_begins_with_a_lock_that_was_lost_in_a_pause(call, protocol, monkeypatch):
     use_protocol(monkeypatch, protocol)
@@ -54,7 +55,7 @@ async def test_work_never_begins_with_a_lock_that_was_lost_in_a_pause(call, prot
     assert all(is_held)
 
 
-@pytest.mark.parametrize('protocol', [2, 3])
+@pytest.mark.parametrize('protocol', [2, 3, RELEASE])
 @on_blockable_loop
 async def test_cancelled_job_ends_and_frees_its_lock(protocol, monkeypatch, caplog):
     """The job fails, so only the cancellation can end the call."""

@@ -13,6 +13,7 @@ from consensual import InvalidParameters
 from consensual._handles import jobs
 from consensual.collections import Counter
 from consensual.machines import KeyValueStore, Lock
+from consensual.raft import RELEASE
 from consensual.testing import Simulation
 from tests.support.objects.clusters import LIMIT, blocking_node, use_protocol
 from tests.unit.handles.locks.scene import LockWithoutLeases
@@ -196,7 +197,7 @@ def test_next_holder_counts_from_the_latest_of_several_runs(simulation, caplog):
 
 
 @pytest.mark.parametrize('machine', [KeyValueStore, Lock])
-@pytest.mark.parametrize(('protocol', 'gaps'), [(2, [5]), (3, [8])])
+@pytest.mark.parametrize(('protocol', 'gaps'), [(2, [5]), (3, [8]), (RELEASE, [8])])
 def test_schedules_begin_with_protocol_version_3(machine, protocol, gaps, monkeypatch):
     use_protocol(monkeypatch, protocol)
     with Simulation(machine, heartbeat=5, is_watched=False, is_traced=False) as simulation:

@@ -13,6 +13,7 @@ import pytest
 
 from consensual import InvalidParameters
 from consensual.machines import KeyValueStore, Lock
+from consensual.raft import RELEASE
 from consensual.raft.commands.handlers import handler_of
 from consensual.raft.errors import ConsensualError, NotInUse, UnknownAction
 from tests.support.objects.clusters import use_protocol
@@ -78,19 +79,20 @@ BOTH = Lock, KeyValueStore
 @pytest.mark.parametrize(
     ('protocol', 'kinds', 'options', 'way'),
     [
+        (RELEASE, BOTH, {}, 'lease'),
         (3, BOTH, {}, 'lease'),
         (2, BOTH, {}, 'store'),
-        (3, BOTH, {'grant': None}, 'store'),
-        (3, BOTH, {'grant': find_room}, 'store'),
-        (3, [KeyValueStore], {'holder': find_room}, 'store'),
+        (RELEASE, BOTH, {'grant': None}, 'store'),
+        (RELEASE, BOTH, {'grant': find_room}, 'store'),
+        (RELEASE, [KeyValueStore], {'holder': find_room}, 'store'),
         (2, [Lock], {}, 'owner'),
-        (3, [Lock], {'grant': None}, 'owner'),
-        (3, [Lock], {'grant': None, 'read': lambda _: {'revision': 1}}, 'owner'),
-        (3, [Lock], {'grant': None, 'read': lambda _: ['a book']}, 'owner'),
-        (3, [Lock], {'removed': ['job']}, 'owner'),
-        (3, [Lock], {'wrapped': ['wake']}, 'lease'),
-        (3, [Lock], {'wrapped': ['release']}, 'owner'),
-        (3, [Lock], {'wrapped': ['release', 'request']}, 'lease'),
+        (RELEASE, [Lock], {'grant': None}, 'owner'),
+        (RELEASE, [Lock], {'grant': None, 'read': lambda _: {'revision': 1}}, 'owner'),
+        (RELEASE, [Lock], {'grant': None, 'read': lambda _: ['a book']}, 'owner'),
+        (RELEASE, [Lock], {'removed': ['job']}, 'owner'),
+        (RELEASE, [Lock], {'wrapped': ['wake']}, 'lease'),
+        (RELEASE, [Lock], {'wrapped': ['release']}, 'owner'),
+        (RELEASE, [Lock], {'wrapped': ['release', 'request']}, 'lease'),
     ],
 )
 def test_every_client_makes_the_same_choice(protocol, kinds, options, way, monkeypatch):

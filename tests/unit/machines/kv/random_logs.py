@@ -138,7 +138,7 @@ def draw_log(
     for _ in range(length):
         if active < protocol and random.random() < 0.1:
             active += 1
-        driven.in_use = frozenset(f'consensual {number}' for number in range(2, active + 1))
+        driven.protocol = active
         pause = random.choices([0.0, 0.5, 1.0, 4.0], [10, 2, 2, 1])[0]
         driven.wait(pause)
         if active >= 3 and random.random() < 0.1:

@@ -5,8 +5,10 @@ from typing import Any
 
 import pytest
 
+from consensual._protocol_versions import ASCII_TRANSACTIONS
 from consensual.machines import KeyValueStore, QuotaExceeded
 from consensual.machines.kv import transactions
+from consensual.raft import RELEASE
 from consensual.raft.errors import TooLarge
 from tests.support.driven import DrivenMachine
 from tests.support.work import count_calls
@@ -14,9 +16,8 @@ from tests.support.work import count_calls
 ALL = {'key': '\0', 'end': '\0'}
 
 
-def new_store(keys: int = 0, size: int = 100, *, release: int = 3) -> DrivenMachine:
-    store = DrivenMachine(KeyValueStore())
-    store.in_use = frozenset(f'consensual {number}' for number in range(2, release + 1))
+def new_store(keys: int = 0, size: int = 100, *, release: int = RELEASE) -> DrivenMachine:
+    store = DrivenMachine(KeyValueStore(), protocol=release)
     puts = [{'op': 'put', 'key': f'k{number}', 'value': 'x' * size} for number in range(keys)]
     store.transaction(success=puts)
     return store
@@ -144,13 +145,14 @@ def _small_allowance(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures('_small_allowance')
 @pytest.mark.parametrize('kind', COSTLY)
-@pytest.mark.parametrize('release', [3, 4])
+@pytest.mark.parametrize('release', [3, 4, RELEASE])
 def test_costly_transaction_is_refused_before_its_work_is_done(kind: str, release: int) -> None:
     store = new_store(200, release=release)
     before = store.machine.snapshot()
     with count_calls() as calls, pytest.raises(TooLarge):
         store.transaction(**COSTLY[kind])
-    assert calls[0] < 50_000  # visiting the 200 keys in each of 1,000 steps takes many more
+    # Visiting the 200 keys in each of 1,000 steps takes many more. The check for ASCII is linear.
+    assert calls[0] < (50_000 if release < ASCII_TRANSACTIONS else 70_000)
     assert store.machine.snapshot() == before
 
 

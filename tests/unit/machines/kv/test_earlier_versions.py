@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyValueStore
+from consensual.raft import RELEASE
 from tests.support.driven import DrivenMachine
 from tests.support.marks import seeds
 
@@ -65,7 +66,7 @@ def test_old_snapshot_and_old_log_lead_to_the_same_state(seed: int) -> None:
     random = Random(seed)
     old = random_commands(random, random.randrange(1, 40))
     covered = random.randrange(1, len(old) + 1)
-    whole, restored = DrivenMachine(KeyValueStore()), DrivenMachine(KeyValueStore())
+    whole, restored = (DrivenMachine(KeyValueStore(), protocol=1) for _ in range(2))
     apply_all(whole, old[:covered])
     restored.machine.restore(old_snapshot(old[:covered]))
     restored.index = covered
@@ -92,11 +93,13 @@ def test_values_and_versions_of_an_old_snapshot_are_kept() -> None:
         assert store.get(key=key) == {'value': value, 'version': index}
 
 
-def test_versions_grow_after_an_update() -> None:
+@pytest.mark.parametrize('protocol', [1, RELEASE])
+def test_versions_grow_after_an_update(protocol: int) -> None:
     """A version of the old data never means another value later."""
-    store = DrivenMachine(KeyValueStore())
+    store = DrivenMachine(KeyValueStore(), protocol=1)
     versions = [store.put(key='a', value=1)['version'] for _ in range(3)]
     store.delete(key='a')
+    store.protocol = protocol
     store.expire()
     versions += [store.put(key='a', value=1)['version'] for _ in range(3)]
     assert versions == sorted(set(versions))
@@ -104,11 +107,11 @@ def test_versions_grow_after_an_update() -> None:
 
 def test_version_after_a_disaster_recovery_is_an_index_only_in_protocol_1() -> None:
     """The log has only puts so far. From protocol 2 on, versions exceed those that were lost."""
-    store = DrivenMachine(KeyValueStore())
+    store = DrivenMachine(KeyValueStore(), protocol=1)
     store.wait(1)
     store.term = 1_000_000
     for index in 10, 20:
         store.index = index - 1
         assert store.put(key='a', value=1) == {'version': index}
-    store.in_use = frozenset({'consensual 2'})
+    store.protocol = 2
     assert store.put(key='a', value=1)['version'] > 100_000_000_000

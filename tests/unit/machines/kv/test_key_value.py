@@ -6,16 +6,16 @@ import msgspec
 import pytest
 
 from consensual.machines import KeyValueStore
-from consensual.raft import Context, StateMachine
-from tests.support.driven import DrivenMachine
+from consensual.raft import RELEASE, Context, StateMachine
+from tests.support.driven import DrivenMachine, first_version
 from tests.support.ids import readable
 
 VALUES = [None, True, 0, -1.5, 'text', '', [], {}, [1, [None]], {'z': {'b': [False]}, 'a': 2}]
 
 
-@pytest.fixture(name='store')
-def make_store() -> DrivenMachine:
-    return DrivenMachine(KeyValueStore())
+@pytest.fixture(name='store', params=[1, RELEASE])
+def make_store(request: pytest.FixtureRequest) -> DrivenMachine:
+    return DrivenMachine(KeyValueStore(), protocol=request.param)
 
 
 def test_key_value_store_is_a_state_machine() -> None:
@@ -33,11 +33,12 @@ def test_key_value_store_is_a_state_machine() -> None:
 
 def test_put_returns_the_version_and_get_returns_value_and_version(store: DrivenMachine) -> None:
     """A version is the revision at which the value was written."""
-    assert store.put(key='a', value='one') == {'version': 1}
-    assert store.put(key='b', value='two') == {'version': 2}
-    assert store.get(key='a') == {'value': 'one', 'version': 1}
-    assert store.put(key='a', value='three') == {'version': 3}
-    assert store.get(key='a') == {'value': 'three', 'version': 3}
+    first = first_version(store)
+    assert store.put(key='a', value='one') == {'version': first}
+    assert store.put(key='b', value='two') == {'version': first + 1}
+    assert store.get(key='a') == {'value': 'one', 'version': first}
+    assert store.put(key='a', value='three') == {'version': first + 2}
+    assert store.get(key='a') == {'value': 'three', 'version': first + 2}
 
 
 @pytest.mark.parametrize('value', VALUES, ids=readable)
@@ -45,7 +46,7 @@ def test_value_can_be_any_json_value(store: DrivenMachine, value: Any) -> None:
     """Null differs from a missing key. Texts show the order of fields, and 1 differs from True."""
     assert store.get(key='a') is None
     store.put(key='a', value=value)
-    assert repr(store.get(key='a')) == repr({'value': value, 'version': 1})
+    assert repr(store.get(key='a')) == repr({'value': value, 'version': first_version(store)})
 
 
 def test_value_can_be_written_differently_in_json(store: DrivenMachine) -> None:
@@ -72,11 +73,10 @@ def test_cas_by_version_succeeds_only_for_the_present_version(store: DrivenMachi
 
     So it detects a value that was changed and restored (the ABA problem), and a deletion.
     """
-    for value in 'x', 'y', 'x':
-        store.put(key='a', value=value)
-    assert store.cas(key='a', value='z', version=1) == {'succeeded': False, 'version': 3}
-    assert store.get(key='a') == {'value': 'x', 'version': 3}
-    assert store.cas(key='a', value='z', version=3) == {'succeeded': True, 'version': 5}
+    first, _, last = (store.put(key='a', value=value)['version'] for value in 'xyx')
+    assert store.cas(key='a', value='z', version=first) == {'succeeded': False, 'version': last}
+    assert store.get(key='a') == {'value': 'x', 'version': last}
+    assert store.cas(key='a', value='z', version=last) == {'succeeded': True, 'version': 5}
     assert store.get(key='a') == {'value': 'z', 'version': 5}
     store.delete(key='a')
     assert store.cas(key='a', value='x', version=5) == {'succeeded': False, 'version': None}
@@ -85,9 +85,10 @@ def test_cas_by_version_succeeds_only_for_the_present_version(store: DrivenMachi
 
 def test_cas_that_expects_null_succeeds_only_for_a_missing_key(store: DrivenMachine) -> None:
     """It fails even if the stored value is null."""
-    assert store.cas(key='a', value=None, expected=None) == {'succeeded': True, 'version': 1}
-    assert store.cas(key='a', value=2, expected=None) == {'succeeded': False, 'version': 1}
-    assert store.get(key='a') == {'value': None, 'version': 1}
+    first = first_version(store)
+    assert store.cas(key='a', value=None, expected=None) == {'succeeded': True, 'version': first}
+    assert store.cas(key='a', value=2, expected=None) == {'succeeded': False, 'version': first}
+    assert store.get(key='a') == {'value': None, 'version': first}
 
 
 @pytest.mark.parametrize(
@@ -97,7 +98,8 @@ def test_cas_that_expects_null_succeeds_only_for_a_missing_key(store: DrivenMach
 def test_cas_succeeds_for_an_equal_value(store: DrivenMachine, present: Any, expected: Any) -> None:
     """RFC 6902 §4.6: 1 and 1.0 are equal, and the order of fields does not matter."""
     store.put(key='a', value=present)
-    assert store.cas(key='a', value='new', expected=expected) == {'succeeded': True, 'version': 2}
+    result = store.cas(key='a', value='new', expected=expected)
+    assert result == {'succeeded': True, 'version': first_version(store) + 1}
 
 
 @pytest.mark.parametrize(
@@ -120,7 +122,7 @@ def test_cas_fails_for_a_different_json_value(
     """Python considers some of these values equal, for example 1 and True."""
     store.put(key='a', value=present)
     assert store.cas(key='a', value='new', expected=expected)['succeeded'] is False
-    assert store.get(key='a') == {'value': present, 'version': 1}
+    assert store.get(key='a') == {'value': present, 'version': first_version(store)}
 
 
 # range
@@ -136,7 +138,7 @@ def test_range_returns_the_keys_with_a_prefix_in_order(store: DrivenMachine) -> 
         store.put(key=key, value=key.upper())
     result = store.range(prefix='b/')
     assert keys_of(result) == ['b/1', 'b/10', 'b/2', 'b/é', 'b/\uffff', 'b/\U0001f600']
-    assert result['items'][0] == {'key': 'b/1', 'value': 'B/1', 'version': 6}
+    assert result['items'][0] == {'key': 'b/1', 'value': 'B/1', 'version': first_version(store) + 5}
     assert result['more'] is False
     assert keys_of(store.range(prefix=''))[:2] == ['a', 'b']
     assert keys_of(store.range(prefix='x')) == []

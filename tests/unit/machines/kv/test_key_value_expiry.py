@@ -10,12 +10,13 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyValueStore
-from tests.support.driven import DrivenMachine
+from consensual.raft import RELEASE
+from tests.support.driven import DrivenMachine, first_version
 
 
-@pytest.fixture(name='store')
-def make_store() -> DrivenMachine:
-    store = DrivenMachine(KeyValueStore())
+@pytest.fixture(name='store', params=[1, RELEASE])
+def make_store(request: pytest.FixtureRequest) -> DrivenMachine:
+    store = DrivenMachine(KeyValueStore(), protocol=request.param)
     store.wait(1000.0)  # so that the time when a key expires differs from its ttl
     return store
 
@@ -33,24 +34,25 @@ def test_key_is_missing_from_the_moment_when_its_ttl_ends(store: DrivenMachine) 
     store.put(key='a', value=1, ttl=5)
     store.wait(4.999)
     update_read_time(store)
-    assert store.get(key='a') == {'value': 1, 'version': 1}
+    assert store.get(key='a') == {'value': 1, 'version': first_version(store)}
     store.wait(0.001)
-    assert store.get(key='a') == {'value': 1, 'version': 1}
+    assert store.get(key='a') == {'value': 1, 'version': first_version(store)}
     assert store.delete(key='a') == {'deleted': False}
     assert store.get(key='a') is None
     assert store.range(prefix='')['items'] == []
 
 
-@pytest.mark.parametrize('condition', [{'expected': 1}, {'version': 1}])
-def test_cas_treats_an_expired_key_as_missing(store: DrivenMachine, condition: Any) -> None:
+@pytest.mark.parametrize('name', ['expected', 'version'])
+def test_cas_treats_an_expired_key_as_missing(store: DrivenMachine, name: str) -> None:
     """A `cas` with the old value or version fails, and one that expects a missing key succeeds."""
-    store.put(key='a', value=1, ttl=5)
+    first = first_version(store)
+    store.put(key='a', value=first, ttl=5)
     store.wait(5)
-    assert store.cas(key='a', value=2, **condition) == {'succeeded': False, 'version': None}
-    assert store.cas(key='a', value=2, expected=None) == {'succeeded': True, 'version': 3}
+    assert store.cas(key='a', value=2, **{name: first}) == {'succeeded': False, 'version': None}
+    assert store.cas(key='a', value=2, expected=None) == {'succeeded': True, 'version': first + 2}
     store.wait(5)
     update_read_time(store)
-    assert store.get(key='a') == {'value': 2, 'version': 3}, 'it has not got its old ttl'
+    assert store.get(key='a') == {'value': 2, 'version': first + 2}, 'it has not got its old ttl'
 
 
 @pytest.mark.parametrize(
@@ -77,8 +79,9 @@ def test_ttl_of_the_latest_write_counts(store: DrivenMachine, writes: Any, lifet
         assert (store.get(key='a') is not None) is (seconds < lifetime)
 
 
-def test_all_expired_keys_are_missing_immediately(store: DrivenMachine) -> None:
-    """However many there are. Snapshots do not contain them, either."""
+@pytest.mark.parametrize('store', [1], indirect=True)
+def test_all_expired_keys_are_missing_immediately_in_protocol_1(store: DrivenMachine) -> None:
+    """However many there are. Later protocol versions have a limit: see `test_mass_expiry`."""
     for number in range(1000):
         store.put(key=f'{number}', value=number, ttl=5)
     store.put(key='x', value=None)

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from consensual.machines import KeyValueStore
+from consensual.raft import RELEASE
 from tests.support.driven import DrivenMachine
 
 pytestmark = pytest.mark.more
@@ -46,10 +47,13 @@ class Stores(RuleBasedStateMachine):
     read_time: the time of the latest command. Queries use this time.
     """
 
+    protocol = RELEASE
+
     def __init__(self) -> None:
         super().__init__()
-        self.store = DrivenMachine(KeyValueStore())
-        self.copy = DrivenMachine(KeyValueStore())
+        self.store = DrivenMachine(KeyValueStore(), self.protocol)
+        self.copy = DrivenMachine(KeyValueStore(), self.protocol)
+        self.writes = self.created = 0
         self.model = Model()
         self.read_time = 0.0
 
@@ -59,15 +63,25 @@ class Stores(RuleBasedStateMachine):
         self.read_time = self.store.time
         return result
 
+    def next_version(self) -> int:
+        """Each write, deletion and expiry has a revision, and the empty store has revision 1."""
+        alive = len(self.model.all(self.store.time))
+        return 2 + self.writes + (self.created - alive)
+
+    def write(self, key: str, value: Any, version: int, ttl: float | None) -> None:
+        self.writes += 1
+        self.created += self.model.find(key, self.store.time) is None
+        self.model.write(key, value, version, self.end_of(ttl))
+
     def end_of(self, ttl: float | None) -> float:
         return inf if ttl is None else self.store.time + ttl
 
     @rule(key=KEYS, value=VALUES, ttl=TTLS)
     def put(self, key: str, value: Any, ttl: float | None) -> None:
         parameters = {} if ttl is None else {'ttl': ttl}
-        version = self.store.index + 1
+        version = self.next_version()
         assert self.apply_to_both('put', key=key, value=value, **parameters) == {'version': version}
-        self.model.write(key, value, version, self.end_of(ttl))
+        self.write(key, value, version, ttl)
 
     @rule(key=KEYS)
     def delete(self, key: str) -> None:
@@ -98,11 +112,11 @@ class Stores(RuleBasedStateMachine):
     def check_cas(
         self, key: str, value: Any, ttl: Any, found: Any, is_match: bool, condition: Any
     ) -> None:
-        version = self.store.index + 1
+        version = self.next_version()
         result = self.apply_to_both('cas', key=key, value=value, ttl=ttl, **condition)
         if is_match:
             assert result == {'succeeded': True, 'version': version}
-            self.model.write(key, value, version, self.end_of(ttl))
+            self.write(key, value, version, ttl)
         else:
             assert result == {'succeeded': False, 'version': found and found[1]}
 
@@ -153,5 +167,15 @@ class Stores(RuleBasedStateMachine):
         assert len(snapshot['records']) == len(self.model.all(self.read_time))
 
 
-TestStores = Stores.TestCase
+class StoresOfProtocol1(Stores):
+    """A version is the index of its command."""
+
+    protocol = 1
+
+    def next_version(self) -> int:
+        return self.store.index + 1
+
+
+TestStores, TestStoresOfProtocol1 = Stores.TestCase, StoresOfProtocol1.TestCase
 TestStores.settings = settings(max_examples=150, stateful_step_count=40)
+TestStoresOfProtocol1.settings = settings(max_examples=50, stateful_step_count=40)

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from consensual._protocol_versions import ASCII_TRANSACTIONS
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import InvalidParameters
 from tests.support.driven import DrivenMachine
@@ -29,26 +30,26 @@ REJECTED: list[tuple[str, Any, str]] = [
     ('put', {'key': 'a', 'value': 1, 'ttl': True}, 'Expected `float'),
     ('delete', {}, r'delete takes \{key\}: .* missing required field `key`'),
     ('delete', {'key': ''}, 'not 0'),
-    ('delete', {'key': 'a', 'version': 1}, 'unknown field `version`'),
+    ('delete', {'key': 'a', 'version': 2}, 'unknown field `version`'),
     (
         'cas',
         {'key': 'a', 'value': 1},
         r'cas takes \{key, value, expected\?, version\?, ttl\?\}: give either `expected` .* or `v',
     ),
-    ('cas', {'key': 'a', 'value': 1, 'expected': 1, 'version': 1}, 'and not both'),
-    ('cas', {'key': 'a', 'value': 1, 'expected': None, 'version': 1}, 'and not both'),
+    ('cas', {'key': 'a', 'value': 1, 'expected': 1, 'version': 2}, 'and not both'),
+    ('cas', {'key': 'a', 'value': 1, 'expected': None, 'version': 2}, 'and not both'),
     ('cas', {'key': 'a', 'expected': 1}, 'missing required field `value`'),
     ('cas', {'key': 'a', 'value': 1, 'version': None}, 'Expected `int`, got `null`'),
     ('cas', {'key': 'a', 'value': 1, 'version': 0}, 'Expected `int` >= 1'),
     ('cas', {'key': 'a', 'value': 1, 'version': True}, 'Expected `int`, got `bool`'),
     ('cas', {'key': 'a', 'value': 1, 'version': 1.0}, 'Expected `int`, got `float`'),
-    ('cas', {'key': LONG, 'value': 1, 'version': 1}, 'not 1025'),
-    ('transaction', {'compare': [{'key': 'a', 'relation': '<', 'operand': '1'}]}, 'an integer'),
+    ('cas', {'key': LONG, 'value': 1, 'version': 2}, 'not 1025'),
+    ('transaction', {'compare': [{'key': 'a', 'field': 'version', 'operand': '1'}]}, 'an integer'),
     ('transaction', {'compare': [{'key': 'a', 'field': 'value', 'operand': 1}]}, 'a string'),
     ('read', {'failure': [{'op': 'delete', 'key': 'a'}]}, 'cannot write'),
     # No query could return them.
-    ('transaction', {'success': [{'op': 'put', 'key': 'a€'}]}, r'one byte.* - at .*success'),
-    ('transaction', {'failure': [{'op': 'put', 'key': 'a', 'value': '€'}]}, 'one byte'),
+    ('transaction', {'success': [{'op': 'put', 'key': 'a€'}]}, 'not ASCII'),
+    ('transaction', {'failure': [{'op': 'put', 'key': 'a', 'value': '€'}]}, 'not ASCII'),
     ('base64_transaction', {'success': [{'op': 'put', 'key': 'a'}]}, 'keys and values as base64'),
     ('base64_transaction', {'compare': [{'key': '===='}]}, 'keys and values as base64'),
     ('base64_transaction', {'compare': [{'key': 'YQ==', 'end': 'éé=='}]}, 'as base64'),
@@ -82,14 +83,21 @@ def test_invalid_parameters_are_rejected_and_change_nothing(
     with pytest.raises(InvalidParameters, match=text):
         call(parameters)
     assert store.machine.snapshot() == before
-    assert store.get(key='b') == {'value': 2, 'version': 2}
+    assert store.get(key='b') == {'value': 2, 'version': 3}
+
+
+@pytest.mark.parametrize('put', [{'key': 'a€'}, {'key': 'a', 'value': '€'}])
+def test_earlier_protocols_refuse_only_characters_above_one_byte(put: Any) -> None:
+    store = DrivenMachine(KeyValueStore(), ASCII_TRANSACTIONS - 1)
+    with pytest.raises(InvalidParameters, match=r'one byte.* - at .*failure'):
+        store.transaction(failure=[{'op': 'put', **put}])
 
 
 def test_longest_key_and_largest_limit_are_accepted() -> None:
     store = DrivenMachine(KeyValueStore())
     longest = 'é' * 512
     store.put(key=longest, value=1, ttl=1e9)
-    assert store.get(key=longest) == {'value': 1, 'version': 1}
+    assert store.get(key=longest) == {'value': 1, 'version': 2}
     assert len(store.range(prefix=longest, limit=10_000)['items']) == 1
 
 
@@ -99,4 +107,4 @@ def test_ttl_of_null_means_no_ttl() -> None:
     store.put(key='a', value=1, ttl=None)
     store.wait(1e9)
     store.put(key='b', value=1)
-    assert store.get(key='a') == {'value': 1, 'version': 1}
+    assert store.get(key='a') == {'value': 1, 'version': 2}

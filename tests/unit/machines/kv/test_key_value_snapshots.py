@@ -74,7 +74,7 @@ def test_restored_store_shares_no_data_with_the_snapshot() -> None:
     for container in value.values():
         if isinstance(container, dict):
             container.clear()
-    assert other.get(key='a') == {'value': [1], 'version': 1}
+    assert other.get(key='a') == {'value': [1], 'version': 2}
 
 
 def test_restore_replaces_all_keys_and_the_time() -> None:

@@ -5,14 +5,15 @@ from typing import Any
 import pytest
 
 from consensual.machines import KeyValueStore
+from consensual.raft import RELEASE
 from consensual.testing import Simulation
 from tests.support.driven import DrivenMachine
 from tests.support.marks import seeds
 
 
-@pytest.fixture(name='store')
-def make_store() -> DrivenMachine:
-    store = DrivenMachine(KeyValueStore())
+@pytest.fixture(name='store', params=[1, RELEASE])
+def make_store(request: pytest.FixtureRequest) -> DrivenMachine:
+    store = DrivenMachine(KeyValueStore(), protocol=request.param)
     store.expire()
     return store
 

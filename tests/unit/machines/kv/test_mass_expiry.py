@@ -12,13 +12,15 @@ from hypothesis import strategies as st
 
 from consensual.machines import KeyValueStore
 from consensual.machines.kv.store import EXPIRY_LIMIT
+from consensual.raft import RELEASE
 from tests.support.driven import DrivenMachine
 from tests.support.work import count_calls
 
+for_each_protocol = pytest.mark.parametrize('protocol', [2, RELEASE])
 
-def make_store() -> DrivenMachine:
-    store = DrivenMachine(KeyValueStore())
-    store.in_use = frozenset({'consensual 2'})
+
+def make_store(protocol: int = 2) -> DrivenMachine:
+    store = DrivenMachine(KeyValueStore(), protocol)
     store.expire()
     return store
 
@@ -28,8 +30,9 @@ def keys_of(store: DrivenMachine) -> list[str]:
     return [item['key'] for item in store.range(prefix='', limit=10_000)['items']]
 
 
-def test_each_command_deletes_the_earliest_ones() -> None:
-    store = make_store()
+@for_each_protocol
+def test_each_command_deletes_the_earliest_ones(protocol: int) -> None:
+    store = make_store(protocol)
     names = [f'{number:04}' for number in range(2 * EXPIRY_LIMIT + 1)]
     for place, name in enumerate(names):
         store.put(key=name, value=1, ttl=10 + place / 1000)
@@ -41,9 +44,10 @@ def test_each_command_deletes_the_earliest_ones() -> None:
         assert (store.machine.next_expiry is None) == (number == 3)
 
 
-def test_keys_of_a_lease_are_deleted_together() -> None:
+@for_each_protocol
+def test_keys_of_a_lease_are_deleted_together(protocol: int) -> None:
     """Also if they are more than the limit. Leases and keys take turns by their times."""
-    store = make_store()
+    store = make_store(protocol)
     store.put(key='first', value=1, ttl=10)
     store.grant(id=1, ttl=11)
     many = [f'{number:04}' for number in range(2 * EXPIRY_LIMIT)]
@@ -58,9 +62,9 @@ def test_keys_of_a_lease_are_deleted_together() -> None:
     assert keys_of(store) == []
 
 
-def make_store_with_backlog() -> DrivenMachine:
+def make_store_with_backlog(protocol: int = 2) -> DrivenMachine:
     """Return a store in which the next two commands will delete keys that have expired earlier."""
-    store = make_store()
+    store = make_store(protocol)
     for number in range(2 * EXPIRY_LIMIT):
         store.put(key=f'{number:04}', value=1, ttl=100)
     return store
@@ -87,12 +91,13 @@ def test_in_protocol_2_a_key_that_waits_to_be_deleted_exists_for_every_command()
         ('delete', {}, {'deleted': False}),
     ],
 )
+@pytest.mark.parametrize('protocol', [3, RELEASE])
 def test_from_protocol_3_on_cas_and_delete_never_find_an_expired_key(
-    action: str, parameters: dict[str, Any], result: dict[str, Any]
+    protocol: int, action: str, parameters: dict[str, Any], result: dict[str, Any]
 ) -> None:
     """Its expiry has a revision of its own, after those of the 100 earlier keys."""
     store = make_store_with_backlog()
-    store.in_use |= {'consensual 3'}
+    store.protocol = protocol
     store.put(key='a', value=1, ttl=101)
     store.put(key='b', value=1, ttl=1000)
     assert store.machine.snapshot()['revision'] == 203
@@ -101,9 +106,10 @@ def test_from_protocol_3_on_cas_and_delete_never_find_an_expired_key(
     assert store.delete(key='b') == {'deleted': True}
 
 
-def test_lease_that_waits_to_be_deleted_can_be_kept_alive() -> None:
+@for_each_protocol
+def test_lease_that_waits_to_be_deleted_can_be_kept_alive(protocol: int) -> None:
     """What remains of it is never negative."""
-    store = make_store_with_backlog()
+    store = make_store_with_backlog(protocol)
     store.grant(id=1, ttl=101)
     store.wait(200)
     store.expire()
@@ -113,10 +119,7 @@ def test_lease_that_waits_to_be_deleted_can_be_kept_alive() -> None:
     assert store.lease(id=1)['remaining'] == 101
 
 
-@pytest.mark.parametrize(
-    'in_use',
-    [frozenset(), frozenset({'consensual 2'}), frozenset({'consensual 2', 'consensual 3'})],
-)
+@pytest.mark.parametrize('protocol', [1, 2, 3, RELEASE])
 @given(
     commands=st.lists(
         st.tuples(
@@ -130,7 +133,7 @@ def test_lease_that_waits_to_be_deleted_can_be_kept_alive() -> None:
     every=st.integers(1, 5),
 )
 def test_restarted_node_deletes_the_same_keys(
-    in_use: frozenset[str], commands: list[tuple[str, int, float, float]], every: int
+    protocol: int, commands: list[tuple[str, int, float, float]], every: int
 ) -> None:
     """Only what is in a snapshot decides which keys are the earliest ones.
 
@@ -139,7 +142,7 @@ def test_restarted_node_deletes_the_same_keys(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr('consensual.machines.kv.store.EXPIRY_LIMIT', 2)
         store = make_store()
-        store.in_use = in_use
+        store.protocol = protocol
         restarted = store.copy(KeyValueStore())
         for count, (action, number, ttl, pause) in enumerate(commands):
             parameters: dict[str, Any] = {
@@ -160,11 +163,12 @@ def test_restarted_node_deletes_the_same_keys(
 
 
 @pytest.mark.more
-def test_cost_of_a_command_does_not_grow_with_the_number_of_expired_keys() -> None:
+@for_each_protocol
+def test_cost_of_a_command_does_not_grow_with_the_number_of_expired_keys(protocol: int) -> None:
     """Also if their expiry times have been changed, so that the old ones have to be skipped."""
 
     def longest(keys: int) -> int:
-        store = make_store()
+        store = make_store(protocol)
         for lifetime in 10, 20:
             for number in range(keys):
                 store.put(key=f'{number:05}', value=1, ttl=lifetime)

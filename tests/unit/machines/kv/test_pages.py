@@ -3,7 +3,7 @@
 import pytest
 
 from consensual.machines import parse_record
-from tests.support.driven import DrivenMachine, present_store
+from tests.support.driven import DrivenMachine, base64, present_store
 
 BINARY = 'b\xff'
 """A key that is not UTF-8, as a client of etcd can write it."""
@@ -16,7 +16,8 @@ def make_store(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) 
     """Return a store whose pages end after that many characters."""
     monkeypatch.setattr('consensual.machines.kv.machine.RANGE_SIZE', request.param)
     store = present_store()
-    store.transaction(success=[{'op': 'put', 'key': key, 'value': VALUES[key]} for key in VALUES])
+    puts = [{'op': 'put', 'key': base64(key), 'value': base64(VALUES[key])} for key in VALUES]
+    store.base64_transaction(success=puts)
     return store
 
 

@@ -11,6 +11,7 @@ from zlib import crc32
 import pytest
 
 from consensual.machines import KeyValueStore, parse_record
+from consensual.raft import RELEASE
 from consensual.raft.errors import ConsensualError
 from tests.support.driven import DrivenMachine
 from tests.support.marks import seeds
@@ -22,6 +23,7 @@ CHECKSUMS = {
     3: [2611855325, 2091382670, 95535469, 1199347177, 4087745131],  # release 0.6
     4: [3640213301, 503720371, 1178916431, 1525207457, 136884612],  # release 0.7
     9: [2023831803, 1409359539],  # release 0.19
+    10: [2692863006, 2121446382],  # release 0.24
 }
 """By protocol version and seed, as computed by the first release with that protocol version.
 
@@ -55,7 +57,7 @@ def test_log_has_the_outcomes_and_states_that_it_had_in_the_release_that_wrote_i
 
 
 @pytest.mark.parametrize('seed', seeds(quick=1, total=5))
-@pytest.mark.parametrize('protocol', [2, 4])
+@pytest.mark.parametrize('protocol', [2, 4, RELEASE])
 def test_store_restored_before_any_command_goes_on_like_the_original(
     monkeypatch: pytest.MonkeyPatch, protocol: int, seed: int
 ) -> None:
@@ -75,7 +77,7 @@ def test_query_read_changes_nothing_whatever_transaction_it_gets(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """A query runs on one node, so that node would diverge."""
-    store, log = start_log(monkeypatch, 4, seed, 300)
+    store, log = start_log(monkeypatch, RELEASE, seed, 300)
     random = Random(seed)
     for command in log:
         outcome_of(store, *command)
@@ -91,7 +93,7 @@ def test_query_read_changes_nothing_whatever_transaction_it_gets(
 def test_key_never_expires_early_and_the_leader_knows_when_the_next_one_does(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    store, log = start_log(monkeypatch, 4, seed, 300)
+    store, log = start_log(monkeypatch, RELEASE, seed, 300)
     for command in log:
         outcome_of(store, *command)
         state = store.machine.snapshot()

@@ -16,7 +16,7 @@ import pytest_asyncio
 from consensual.machines import KeyChange, KeyValueStore, parse_record, watch
 from consensual.machines.kv import history, watches
 from consensual.raft.errors import Overloaded
-from tests.support.driven import present_store
+from tests.support.driven import base64, present_store
 from tests.support.marks import in_virtual_time, needs_virtual_time, seeds
 
 pytestmark = [*in_virtual_time, needs_virtual_time]
@@ -67,10 +67,10 @@ class Replicas:
         steps = []
         for key in self._random.sample(KEYS, self._random.choice([1, 1, 3])):
             is_deleted = latest.get(key) is not None and self._random.random() < 0.3
-            put = {'op': 'put', 'key': key, 'value': str(revision)}
-            steps.append({'op': 'delete', 'key': key} if is_deleted else put)
+            put = {'op': 'put', 'key': base64(key), 'value': base64(str(revision))}
+            steps.append({'op': 'delete', 'key': base64(key)} if is_deleted else put)
             self.written.append((revision, key, None if is_deleted else revision))
-        self._commit('transaction', {'success': steps})
+        self._commit('base64_transaction', {'success': steps})
 
     def compact(self, *, keep: int) -> None:
         """Drop all but the latest revisions."""

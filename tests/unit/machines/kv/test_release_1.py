@@ -56,11 +56,10 @@ def checksum(store: DrivenMachine, seed: int) -> int:
     'seed', [1, *(pytest.param(it, marks=pytest.mark.more) for it in (2, 3, 4))]
 )
 def test_log_of_release_1_leads_to_the_same_state(seed: int) -> None:
-    assert checksum(DrivenMachine(KeyValueStore()), seed) == CHECKSUMS[seed]
+    assert checksum(DrivenMachine(KeyValueStore(), protocol=1), seed) == CHECKSUMS[seed]
 
 
 def test_consensual_2_has_another_meaning() -> None:
     """Otherwise the checksums would show nothing about expiries."""
-    store = DrivenMachine(KeyValueStore())
-    store.in_use = frozenset({'consensual 2'})
+    store = DrivenMachine(KeyValueStore(), protocol=2)
     assert checksum(store, 1) != CHECKSUMS[1]

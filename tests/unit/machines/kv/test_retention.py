@@ -20,7 +20,6 @@ from consensual.machines.kv.quota import SET_QUOTA
 from consensual.machines.kv.store import Store
 from consensual.machines.kv.transactions import COMPACTED, TOO_LARGE, Range
 from consensual.machines.kv.watches import CHUNK_LENGTH
-from consensual.raft.records import PROTOCOL_2
 from tests.support.driven import DrivenMachine, present_store
 from tests.support.marks import seeds
 
@@ -62,7 +61,7 @@ def test_large_revisions_stay_for_the_grace_period_and_no_longer() -> None:
 
 def test_large_revision_is_dropped_by_the_next_command_in_protocol_2() -> None:
     store = present_store()
-    store.in_use = frozenset([PROTOCOL_2])
+    store.protocol = 2
     first = fill(store, MANY)
     store.put(key='a', value=1)
     assert not has(store, first)
@@ -248,7 +247,7 @@ def test_transaction_counts_only_what_it_returns(written: str, options: Any, *, 
         store.put(key=f'k{number}', value=LARGE)
     steps = [{'op': 'range', 'key': 'k', 'end': 'l', **options}, {'op': 'put', 'key': written}]
     earlier = store.copy(KeyValueStore())
-    earlier.in_use = frozenset([PROTOCOL_2])
+    earlier.protocol = 2
     assert earlier.transaction(success=steps)['error'] == TOO_LARGE
     assert store.transaction(success=steps).get('error') == (None if fits else TOO_LARGE)
 

@@ -4,14 +4,19 @@ from typing import Any
 
 import pytest
 
+from consensual._protocol_versions import ASCII_TRANSACTIONS
 from consensual.machines import KeyValueStore
 from consensual.machines.kv.store import parse_record
+from consensual.raft import RELEASE
 from tests.support.driven import DrivenMachine
 
+before_retention = pytest.mark.parametrize('store', [1, 2], indirect=True)
+"""Later protocol versions have other limits for the history: see `test_retention`."""
 
-@pytest.fixture(name='store')
-def make_store() -> DrivenMachine:
-    store = DrivenMachine(KeyValueStore())
+
+@pytest.fixture(name='store', params=[1, RELEASE])
+def make_store(request: pytest.FixtureRequest) -> DrivenMachine:
+    store = DrivenMachine(KeyValueStore(), protocol=request.param)
     store.expire()  # from now on the store counts revisions; the leader sends this command at first
     store.wait(1.0)
     return store
@@ -74,7 +79,7 @@ def test_each_expiry_has_a_revision_of_its_own(store: DrivenMachine) -> None:
     store.put(key='early', value=1, ttl=3)
     store.wait(5.0)
     store.expire()
-    _, revisions, keys, _ = store.machine.snapshot()['history']
+    _, revisions, keys, *_ = store.machine.snapshot()['history']
     assert [*zip(revisions, keys, strict=True)][2:] == [(4, 'early'), (5, 'late')]
 
 
@@ -93,6 +98,7 @@ def test_earlier_revisions_can_be_read(store: DrivenMachine) -> None:
     assert records(store, revision=6) == 'mvcc: required revision is a future revision'
 
 
+@before_retention
 def test_present_revision_can_be_read_after_a_change_that_is_too_large_for_the_history(
     store: DrivenMachine,
 ) -> None:
@@ -107,6 +113,7 @@ def test_present_revision_can_be_read_after_a_change_that_is_too_large_for_the_h
 
 
 @pytest.mark.more
+@before_retention
 def test_history_has_a_limited_length_and_size(store: DrivenMachine) -> None:
     """Otherwise a store would need more and more memory. The present data are not affected."""
     for number in range(11_001):
@@ -139,6 +146,7 @@ def test_comparison_sees_the_whole_of_a_long_value(store: DrivenMachine) -> None
 
 
 @pytest.mark.more
+@before_retention
 def test_keys_count_for_the_size_of_the_history(store: DrivenMachine) -> None:
     """After a deletion, only the history needs the memory of a long key."""
     for number in range(40):
@@ -148,7 +156,10 @@ def test_keys_count_for_the_size_of_the_history(store: DrivenMachine) -> None:
     assert len(store.machine.snapshot()['history'][1]) < 40
 
 
-def test_transaction_that_writes_cannot_read_more_than_a_mebibyte(store: DrivenMachine) -> None:
+@pytest.mark.parametrize('store', [1], indirect=True)
+def test_transaction_that_writes_cannot_read_more_than_a_mebibyte_in_protocol_1(
+    store: DrivenMachine,
+) -> None:
     """All nodes keep the result. A transaction that only reads has no such limit."""
     for number in range(12):
         store.put(key=f'{number}', value='x' * 100_000)
@@ -164,9 +175,9 @@ def test_transaction_that_writes_cannot_read_more_than_a_mebibyte(store: DrivenM
     assert store.transaction(success=[put('a'), earlier])['error'] == 'request is too large'
 
 
-def test_transaction_that_writes_can_read_two_mebibytes_in_release_2(store: DrivenMachine) -> None:
+@pytest.mark.parametrize('store', [2, RELEASE], indirect=True)
+def test_transaction_that_writes_can_read_two_mebibytes(store: DrivenMachine) -> None:
     """So it can read the largest value."""
-    store.in_use = frozenset({'consensual 2'})
     for number in range(10, 31):
         store.put(key=f'{number}', value='x' * 100_000)
     assert store.transaction(success=[put('a'), read_range('10', '30')])['succeeded']
@@ -182,6 +193,7 @@ def test_base64_transaction_does_the_same_as_transaction(store: DrivenMachine) -
         return {'compare': [condition], 'success': [delete], 'failure': [nested]}
 
     other = store.copy(KeyValueStore())
+    other.protocol = min(store.protocol, ASCII_TRANSACTIONS - 1)  # which accepts all bytes
     for succeeded in (False, True):
         result = store.base64_transaction(**request('AA==', '/w==', 'AP8i'))
         assert result == other.transaction(**request('\0', '\xff', '\0\xff"'))
@@ -194,6 +206,7 @@ def test_base64_put_does_the_same_as_a_transaction_with_one_put(store: DrivenMac
     store.put(key='a', value=1, ttl=5)
     store.transaction(success=[put('b', lease=store.grant(ttl=5)['id'])])
     other = store.copy(KeyValueStore())
+    other.protocol = min(store.protocol, ASCII_TRANSACTIONS - 1)  # which accepts all bytes
     for key, encoded in ('a', 'YQ=='), ('b', 'Yg=='), ('\xff', '/w=='):
         result = other.transaction(success=[put(key, '\0\xff"')])
         assert store.base64_put(key=encoded, value='AP8i') == result['revision']

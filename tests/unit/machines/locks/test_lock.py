@@ -9,14 +9,14 @@ import pytest
 
 from consensual.machines import Lock
 from consensual.machines.lock import MAX_EXPIRED_PER_COMMAND
-from consensual.raft import StateMachine
+from consensual.raft import RELEASE, StateMachine
 from consensual.raft.errors import InvalidParameters
 from tests.support.driven import DrivenMachine
 
 
-@pytest.fixture(name='locks')
-def make_locks() -> DrivenMachine:
-    locks = DrivenMachine(Lock())
+@pytest.fixture(name='locks', params=[1, RELEASE])
+def make_locks(request: pytest.FixtureRequest) -> DrivenMachine:
+    locks = DrivenMachine(Lock(), protocol=request.param)
     locks.wait(1000.0)  # so that the end of a lease differs from its duration
     return locks
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from consensual.machines import Lock
+from consensual.raft import RELEASE
 from consensual.raft.core.versions import Program, changes_of
 from consensual.raft.errors import ConsensualError
 from consensual.raft.schedule.manual import ManualScheduler
@@ -203,7 +204,7 @@ def test_nothing_is_left_once_all_callers_have_gone(seed: int) -> None:
     assert replica.machine.snapshot() | {'time': 0.0} == Lock().snapshot()
 
 
-@pytest.mark.parametrize('protocol', [3, 4])
+@pytest.mark.parametrize('protocol', [3, 4, RELEASE])
 def test_logged_commands_have_the_results_that_they_had_in_earlier_releases(protocol: int) -> None:
     """Otherwise a replay, or a node of another release, could give a lock to another caller.
 

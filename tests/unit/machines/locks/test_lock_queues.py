@@ -9,13 +9,13 @@ import pytest
 
 from consensual.machines import Lock
 from consensual.machines.lock import WAITING_LIMIT
+from consensual.raft import RELEASE
 from tests.support.driven import DrivenMachine
 
 
-@pytest.fixture(name='locks')
-def make_locks() -> DrivenMachine:
-    locks = DrivenMachine(Lock())
-    locks.in_use = frozenset(['consensual 2'])
+@pytest.fixture(name='locks', params=[2, RELEASE])
+def make_locks(request: pytest.FixtureRequest) -> DrivenMachine:
+    locks = DrivenMachine(Lock(), protocol=request.param)
     locks.wait(1000.0)
     return locks
 
@@ -147,14 +147,14 @@ def test_free_lock_goes_to_the_first_acquire_if_none_has_joined_the_queue(
 
 def test_queues_begin_with_consensual_2_while_a_lock_is_held(locks: DrivenMachine) -> None:
     """Until then, the state is that of `consensual 1`, and so is its snapshot."""
-    locks.in_use = frozenset()
+    locks.protocol = 1
     request = {'name': 'a', 'ttl': 10}
     locks.acquire(owner='x', **request)
     assert not locks.acquire(owner='y', **request)['acquired']
     assert locks.machine.snapshot().keys() == {'time', 'records', 'expiries'}
     copy = locks.copy(Lock())
     for each in locks, copy:
-        each.in_use = frozenset(['consensual 2'])
+        each.protocol = 2
         assert not ask(each, 'z')
         assert not each.acquire(owner='y', **request)['acquired']
         assert each.renew(name='a', token=1, ttl=10) == {'renewed': True}

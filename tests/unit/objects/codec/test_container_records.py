@@ -7,6 +7,7 @@ from typing import Any
 import attrs
 import pytest
 
+from consensual.raft import RELEASE
 from consensual.raft.errors import InvalidParameters
 from tests.support.objects.holders import Replica
 
@@ -41,7 +42,7 @@ class Line(deque[int]):
         self.append(self.size)
 
 
-@pytest.mark.parametrize('protocol', [2, 5])
+@pytest.mark.parametrize('protocol', [2, 5, RELEASE])
 @pytest.mark.parametrize('cls', [Blob, OrderedBlob, Sizes, Line])
 def test_record_arrives_with_the_items_that_its_hook_adds(cls: Any, protocol: int) -> None:
     replica = Replica(cls, protocol=protocol)

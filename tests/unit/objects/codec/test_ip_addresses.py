@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from consensual.raft import RELEASE
 from consensual.raft.large_state.chunks import SIZE
 from tests.support.objects.holders import Replica, check_all_ways
 
@@ -21,24 +22,24 @@ pytestmark = pytest.mark.parametrize(
 
 
 @pytest.mark.parametrize('count', [1, SIZE + 1])
-@pytest.mark.parametrize('protocol', [3, 4, 5])
+@pytest.mark.parametrize('protocol', [3, 4, 5, RELEASE])
 def test_snapshot_has_the_spelling_of_the_active_version(
     cls: Any, text: str, protocol: int, count: int
 ) -> None:
     replica = Replica(cls, protocol=protocol)
     replica.state.values = [cls(text)] * count
-    spelling = text if protocol == 5 else str(cls(text))
+    spelling = text if protocol >= 5 else str(cls(text))
     assert replica.machine.snapshot()['parts']['']['values'] == [spelling] * count
 
 
 @pytest.mark.parametrize('flag', ['', '"$exact":true,'])
-@pytest.mark.parametrize('protocol', [4, 5])
+@pytest.mark.parametrize('protocol', [4, 5, RELEASE])
 def test_result_has_the_spelling_of_the_active_version(
     cls: Any, text: str, protocol: int, flag: str
 ) -> None:
     add: Any = Replica(cls, protocol=protocol).machine.processors['add']
     result = add(add.decode(f'{{{flag}"value":"{text}"}}'))
-    assert result == (text if protocol == 5 else str(cls(text)))
+    assert result == (text if protocol >= 5 else str(cls(text)))
 
 
 def test_address_stays_as_it_is(cls: Any, text: str) -> None:

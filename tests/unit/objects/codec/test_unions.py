@@ -15,6 +15,7 @@ from msgspec import Meta, Struct, json
 from consensual.collections import Queue
 from consensual.objects.codec.codec import Copier
 from consensual.objects.codec.rules import CURRENT, LEGACY, Rules
+from consensual.raft import RELEASE
 from consensual.raft.errors import InvalidParameters, NotInUse, ProgramOutdated
 from consensual.raft.schema.compatibility import activate_schema, find_missing
 from tests.support.objects.clusters import one_node
@@ -223,7 +224,7 @@ class Push:
     subject: str
 
 
-@pytest.mark.parametrize('protocol', [3, 4])
+@pytest.mark.parametrize('protocol', [3, 4, RELEASE])
 @pytest.mark.asyncio
 async def test_record_can_become_a_member_of_a_union(protocol: int) -> None:
     old = Replica(Mail, protocol=protocol)

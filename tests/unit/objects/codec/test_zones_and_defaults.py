@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime, time, tzinfo
 from decimal import Decimal
 from io import BytesIO
+from itertools import product
 from math import inf
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,6 +20,7 @@ from msgspec import UNSET, Struct, UnsetType
 from consensual import command, context, direct
 from consensual.objects.codec.comparison import FEW
 from consensual.objects.machine import ObjectMachine
+from consensual.raft import RELEASE
 from consensual.raft.errors import InvalidParameters, ProcessorFailed
 from tests.support.objects.clusters import one_node, use_protocol
 from tests.support.objects.holders import Replica, exactly
@@ -33,6 +35,7 @@ REPEATED = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=BERLIN)
     [
         (3, '{"value":"2026-10-25T02:30:00+01:00"}'),
         (4, '{"$exact":true,"value":"2026-10-25T02:30:00+01:00[Europe/Berlin][_fold=1]"}'),
+        (RELEASE, '{"$exact":true,"value":"2026-10-25T02:30:00+01:00[Europe/Berlin][_fold=1]"}'),
     ],
 )
 def test_entry_has_the_zone_once_all_nodes_read_it(protocol: int, entry: str) -> None:
@@ -64,7 +67,7 @@ def in_zone_from_file(key: str | None) -> datetime:
     return NINE.replace(tzinfo=ZoneInfo.from_file(BytesIO(data), key))
 
 
-@pytest.mark.parametrize('protocol', [3, 4, 5])
+@pytest.mark.parametrize('protocol', [3, 4, 5, RELEASE])
 @pytest.mark.parametrize('key', [None, 'local', '/etc/localtime', '', 'Asia/Tokyo'])
 def test_date_in_a_zone_from_a_file_is_sent_with_its_offset(key: str | None, protocol: int) -> None:
     replica = Replica(datetime, protocol=protocol)
@@ -156,7 +159,9 @@ class Calendar:
         return {str(each.tzinfo) for each in self.days}
 
 
-@pytest.mark.parametrize(('protocol', 'zone'), [(3, 'UTC+01:00'), (4, 'Europe/Berlin')])
+@pytest.mark.parametrize(
+    ('protocol', 'zone'), [(3, 'UTC+01:00'), (4, 'Europe/Berlin'), (RELEASE, 'Europe/Berlin')]
+)
 @pytest.mark.asyncio
 async def test_calls_inside_of_commands_follow_the_active_version(
     protocol: int, zone: str, monkeypatch: pytest.MonkeyPatch
@@ -241,7 +246,7 @@ class Sparse(Struct, omit_defaults=True):
     count: int = 1
 
 
-@pytest.mark.parametrize('protocol', [2, 3, 4])
+@pytest.mark.parametrize('protocol', [2, 3, 4, RELEASE])
 def test_entry_has_the_defaults_that_its_record_omits(protocol: int) -> None:
     assert Replica(Sparse, protocol=protocol).admit('{"value":{}}') == '{"value":{"count":1}}'
 
@@ -256,11 +261,16 @@ def test_json_that_leaves_out_such_defaults_ends_no_snapshots() -> None:
 @pytest.mark.parametrize(
     ('protocol', 'fields'),
     [
-        (4, '"price":"NaN"'),
-        (4, r'"price":"s\u004eaN"'),
-        (4, '"price":null'),
-        (4, '"row":"a","$as":{"row":"json"}'),
-        (4, '"limit":"nan","$as":{"limit":"float"}'),
+        *product(
+            [4, RELEASE],
+            [
+                '"price":"NaN"',
+                r'"price":"s\u004eaN"',
+                '"price":null',
+                '"row":"a","$as":{"row":"json"}',
+                '"limit":"nan","$as":{"limit":"float"}',
+            ],
+        ),
         (3, '"price":"NaN"'),
         (3, '"part":null'),
         (3, '"row":"","$as":{"row":"json"}'),

@@ -11,6 +11,7 @@ from datetime import datetime
 import pytest
 
 from consensual import command, context
+from consensual.raft import RELEASE
 from consensual.raft.core.versions import Program
 from consensual.raft.driver.checks.digest import compute_digest
 from tests.support.objects.clusters import use_protocol
@@ -61,7 +62,7 @@ def verify(node):
     return node.call(node.cluster.verify()).result()
 
 
-@pytest.mark.parametrize(('protocol', 'differs'), [(8, True), (9, False)])
+@pytest.mark.parametrize(('protocol', 'differs'), [(8, True), (9, False), (RELEASE, False)])
 @pytest.mark.parametrize(('times', 'has_snapshot'), [(1, False), (100, True)])
 def test_result_is_compared_without_the_offset(
     protocol, differs, times, has_snapshot, update, monkeypatch, caplog
@@ -82,7 +83,7 @@ def test_result_is_compared_without_the_offset(
         assert result.isoformat() == '2037-12-15T09:00:00-07:00'
 
 
-@pytest.mark.parametrize(('protocol', 'differing'), [(8, 2), (9, 0)])
+@pytest.mark.parametrize(('protocol', 'differing'), [(8, 2), (9, 0), (RELEASE, 0)])
 def test_state_is_compared_without_the_offset(protocol, differing, update, monkeypatch):
     """One node restores the timer with its old offset, while the others set it again."""
     use_protocol(monkeypatch, protocol)

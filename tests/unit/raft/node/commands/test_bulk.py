@@ -22,7 +22,7 @@ from consensual import (
     UnknownAction,
     WaitingInsideProcessor,
 )
-from consensual.raft import MessageKind
+from consensual.raft import RELEASE, MessageKind
 from consensual.raft.calls.bulk import MAX_LENGTH, MAX_SIZE, Round
 from tests.support.bulk import Report
 from tests.support.cluster import HEARTBEAT, Deliver, NodeCluster, answer, cut, lose_reply
@@ -167,7 +167,7 @@ async def test_error_of_the_iterable_ends_the_call_after_the_commands_before_it(
         assert (copy.applied, copy.unknown, copy.unsent) == (5, [], [])
 
 
-@pytest.mark.parametrize('protocol', [1, 2, 3])
+@pytest.mark.parametrize('protocol', [1, 2, 3, RELEASE])
 async def test_round_that_a_leader_accepts_and_loses_is_not_overtaken(
     protocol: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

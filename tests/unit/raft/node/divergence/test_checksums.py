@@ -6,11 +6,12 @@ from zlib import crc32
 
 import pytest
 
+from consensual.raft import RELEASE
 from consensual.raft.commands.handlers import Outcome, failure_of
 from consensual.raft.driver.apply.checksums import OutcomeChecksums
 
 
-def sum_of(outcome, protocol=3):
+def sum_of(outcome, protocol=RELEASE):
     checksums = OutcomeChecksums()
     checksums.begin(1, protocol)
     checksums.add('go', outcome, 2)
