@@ -6,7 +6,17 @@ from typing import Generic, Optional, TypeVar
 
 import pytest
 
-from consensual import BlockingCluster, Cluster, command, context, direct, query
+from consensual import (
+    BlockingCluster,
+    Cluster,
+    after_migration,
+    at_caller,
+    command,
+    context,
+    direct,
+    query,
+)
+from consensual.objects import Metric, metrics
 from consensual.objects.attributes import NoState
 from consensual.objects.machine import ObjectMachine
 from consensual.raft import Context
@@ -15,6 +25,7 @@ from consensual.raft.schema.compatibility import find_missing
 from consensual.testing import Simulation, check_commands
 from tests.support.objects.clusters import one_node, three_nodes
 from tests.support.objects.machines import apply, started
+from tests.support.objects.migrating import back_up, check_refusal, start
 from tests.unit.objects.part_upgrades import upgrade
 
 T = TypeVar('T')
@@ -413,3 +424,33 @@ def test_direct_call_copies_a_default() -> None:
     for _ in range(2):
         direct(alarm.ring)()
     assert alarm.rung == [['rung'], ['rung']]
+
+
+@dataclass
+class Depot:
+    """Has only parts: no command, query or attribute of its own."""
+
+    inbox: Stack[int] = field(default_factory=Stack[int])
+
+    @at_caller
+    async def deliver(self, item: int) -> int:
+        await self.inbox.push(item)
+        return await self.inbox.top()
+
+    @metrics
+    def measure(self, _now: float) -> list[Metric]:
+        return [Metric('items', len(self.inbox.items))]
+
+    @after_migration
+    def check(self, _timers: list[object]) -> None:
+        raise ValueError(f'{self.inbox.items} must be empty')
+
+
+@pytest.mark.asyncio
+async def test_root_that_has_only_parts_runs_its_marked_methods(tmp_path):
+    async with start(Depot()) as cluster:
+        assert await cluster.state.deliver(7) == 7
+        assert cluster.node.measure_parts() == [Metric('items', 1)]
+        assert [part.path for part in cluster.node.overview().parts] == ['inbox']
+        await back_up(cluster, tmp_path)
+    check_refusal(tmp_path, Depot(), None, 'state: [7] must be empty')
