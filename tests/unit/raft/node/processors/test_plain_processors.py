@@ -7,7 +7,13 @@ from types import SimpleNamespace
 import pytest
 
 from consensual.raft import MessageKind, Node, ReceiverUnavailable, communication
-from consensual.raft.errors import AlreadyMember, InvalidParameters, NodeNotEmpty, Overloaded
+from consensual.raft.errors import (
+    AlreadyMember,
+    InvalidParameters,
+    NodeNotEmpty,
+    NotMember,
+    Overloaded,
+)
 from tests.support.cluster import NodeCluster, delay, url_of, urls_of
 from tests.support.ledger import Ledger, LedgerWithoutSnapshots
 from tests.support.limits import set_limits
@@ -426,10 +432,46 @@ async def test_node_that_a_second_detach_has_erased_is_attached_only_once_it_is_
         assert cluster.seen('b') == NUMBERS
 
 
-async def test_node_that_a_second_detach_has_erased_can_start_a_new_cluster():
+async def test_node_that_a_second_detach_has_erased_does_not_form_a_cluster_from_its_peers():
+    seen = []
+    async with Node.from_url(
+        'memory://a', processors={'add': seen.append}, peers=['memory://a']
+    ) as a:
+        await a.execute('add', 'old')
+        assert [await a.detach(), await a.detach()] == [None, None]
+        await a.stop()
+        await a.start()
+        with pytest.raises(NotMember):
+            await a.execute('add', 'new')
+        seen.clear()
+        await a.operations.reset(cleared=True)
+        await a.stop()
+        await a.start()
+        await a.execute('add', 'new')
+        assert seen == ['new']
+
+
+@pytest.mark.parametrize('erase', ['detach', 'reset'])
+async def test_requested_erasure_is_logged(erase, caplog):
+    caplog.set_level(logging.INFO)
+    async with Node.from_url('memory://a') as a:
+        await a.operations.solo()
+        await a.operations.detach()
+        assert 'erases' not in caplog.text
+        await getattr(a.operations, erase)()
+        assert caplog.text.count('erases') == 1
+
+
+async def test_node_that_a_second_detach_has_erased_forms_a_cluster_only_once_it_is_cleared():
     async with Joins() as cluster:
         b = await erase_by_a_second_detach(cluster)
+        with pytest.raises(NodeNotEmpty, match='cleared=True'):
+            await b.operations.solo(force=True)
+        assert b.status.role == 'detached'
+        cluster.seen('b').clear()
+        await b.operations.reset(cleared=True)
         await b.operations.solo()
         await b.operations.attach_nodes(urls_of('c'))
         await cluster['c'].execute('add', 'new')
-        assert cluster.seen('c') == ['new']
+        await b.ensure_linearizable()
+        assert cluster.seen('b') == cluster.seen('c') == ['new']
