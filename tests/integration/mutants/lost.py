@@ -7,7 +7,7 @@ from tests.integration.mutants.mutant import Edit, Mutant
 
 DEPARTURE, ROUTING = 'core/departure.py', 'core/routing.py'
 LEARNERS, REPLICATION = 'core/learners.py', 'core/replication.py'
-MEMBERSHIP, STATE = 'core/membership.py', 'core/state.py'
+STATE = 'core/state.py'
 SNAPSHOTS = 'core/snapshots.py'
 
 LOST_DATA_TESTS = 'tests/unit/raft/core/test_lost_data.py'

@@ -54,7 +54,7 @@ def test_names_of_mutants_are_unique() -> None:
     names = {mutant.name for mutant in (*MUTANTS, *BY_TESTS)}
     assert len(names) == len(MUTANTS) + len(BY_TESTS)
     assert len(MUTANTS) >= 25
-    assert FOUND_AT.keys() <= names
+    assert FOUND_AT.keys() <= {mutant.name for mutant in MUTANTS}
 
 
 @pytest.mark.parametrize('mutant', BY_TESTS, ids=lambda mutant: mutant.name)

@@ -1,6 +1,6 @@
 """The simulator finds errors in the code of a node, also if all commands are equal.
 
-`simulation/test_mutants` checks many more errors in the core, with commands that all differ.
+`integration/mutants` checks many more errors in the core, with commands that all differ.
 """
 
 import asyncio
