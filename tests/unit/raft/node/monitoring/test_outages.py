@@ -44,6 +44,20 @@ async def test_old_leader_without_a_majority_is_no_split_brain_and_is_told_to_st
         assert 'stop this node' in said(cluster['a'], 'leader')
 
 
+async def test_replacement_of_a_dead_voter_leaves_only_the_advice_to_update_the_peers() -> None:
+    async with NodeCluster('') as cluster:
+        for name in 'abc':
+            await cluster.make(name, peers=urls_of('abc')).start()
+        await cluster['a'].execute('look', timeout=30)
+        cluster.crash('c')
+        await cluster.make('d', peers=urls_of('ad')).execute('look', timeout=30)
+        await cluster['a'].operations.detach_nodes(urls_of('c'))
+        await asyncio.sleep(5)
+        assert {it.advice for name in 'abd' for it in cluster[name].problems()} == {
+            'Restart the members one by one, with the current voters as their peers.'
+        }
+
+
 async def test_survivor_warns_against_starting_its_former_peers() -> None:
     async with NodeCluster() as cluster:
         cluster.crash('b')
