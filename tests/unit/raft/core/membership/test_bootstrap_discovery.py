@@ -283,7 +283,7 @@ def test_empty_one_of_two_nodes_waits_and_advises_solo_on_the_node_with_data():
     answer(core, 'b', cluster_id=CLUSTER, is_founded=True)
     next_round(core)
     assert core.role == 'detached'
-    assert 'solo --node memory://b' in find_obstacles(core.state)[0]
+    assert 'solo(force=True) on memory://b' in find_obstacles(core.state)[0]
 
 
 def test_new_node_can_reach_a_leader_that_is_not_among_its_peers():

@@ -108,7 +108,7 @@ async def test_node_with_old_data_refuses_calls_until_a_majority_readmits_it() -
             await node.execute('add', 'lost?')
         with pytest.raises(NotMember, match='joins again once'):
             await node.ensure_linearizable()
-        assert 'with its URL on a member' in str(await node.detach())
+        assert 'ask a member to detach it' in str(await node.detach())
         cluster.network.heal()
         await cluster.until_equal()
         assert (node.status.role, node.status.awaits_readmission) == ('follower', False)

@@ -57,7 +57,7 @@ async def test_repeated_leave_erases_no_data() -> None:
 async def test_member_cannot_be_reset() -> None:
     """The cluster relies on the log and the vote of each member."""
     async with NodeCluster('ab') as cluster:
-        with pytest.raises(errors.AlreadyMember, match='b is a member of a cluster: detach it'):
+        with pytest.raises(errors.AlreadyMember, match='b is a member of a cluster, so detach it'):
             await cluster['b'].operations.reset()
         assert cluster['b'].status.role == 'follower'
 
@@ -71,7 +71,7 @@ async def test_member_refuses_a_reset_without_a_wait(name: str) -> None:
         await cluster[name].execute('add', 1)
         async with asyncio.timeout(HEARTBEAT / 2):
             with pytest.raises(
-                errors.AlreadyMember, match=r'detach it first, [^.]*operations\.leave\(\)$'
+                errors.AlreadyMember, match=r'detach it first: [^.]*operations\.leave\(\)$'
             ):
                 await cluster[name].operations.reset()
         assert cluster.ledgers[name].entries == [1]

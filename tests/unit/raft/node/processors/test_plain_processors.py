@@ -320,7 +320,7 @@ async def test_voter_with_an_old_copy_skips_what_it_has_replayed():
 async def test_slow_join_names_the_timeout_that_lets_it_finish():
     async with Joins() as cluster:
         cluster.network.add(delay(0.08), kinds=[MessageKind.APPEND_ENTRIES])
-        assert 'attach_nodes(timeout=' in await cluster['a'].attach_nodes(urls_of('b'), timeout=1)
+        assert 'a longer timeout' in await cluster['a'].attach_nodes(urls_of('b'), timeout=1)
         assert cluster.seen('b')
         await cluster.until(lambda: cluster['b'].status.last_index == 0)
         await cluster.attach()
@@ -347,7 +347,7 @@ async def test_learner_whose_cluster_is_gone_is_told_how_to_start_again():
         assert 'was dropped' in await cluster['a'].attach_nodes(urls_of('b'))
         await cluster['a'].operations.solo()
         cluster.network.heal()
-        with pytest.raises(AlreadyMember, match=r'solo\(force=True\) and operations.leave'):
+        with pytest.raises(AlreadyMember, match=r'solo\(force=True\), and detach it'):
             await b.operations.reset()
         await b.operations.solo(force=True)
         await b.operations.leave()
