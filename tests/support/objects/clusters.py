@@ -16,7 +16,7 @@ from typing import Any, Optional
 from msgspec.structs import replace
 
 from consensual import BlockingCluster, Cluster
-from consensual._handles.locks.legacy import LegacyLocks
+from consensual._handles.locks.polled import PolledLocks
 from consensual._handles.locks.strategy import PREFIX
 from consensual.raft.commands.handlers import describe
 from tests.support.objects.stock import Stock
@@ -37,7 +37,7 @@ def use_protocol(monkeypatch: Any, number: int) -> None:
 @asynccontextmanager
 async def lock_without_lease(backend: Any, ttl: float) -> AsyncIterator[int]:
     """Hold the lock 'x' as a caller of protocol version 2 does."""
-    async with LegacyLocks(backend, PREFIX).hold('x', ttl, lambda: None) as (token, _):
+    async with PolledLocks(backend, PREFIX).hold('x', ttl, lambda: None) as (token, _):
         yield token
 
 
