@@ -121,7 +121,7 @@ async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(
         assert all(worker.is_running for worker in workers)
 
         await wait_until(cluster.has_converged)
-        await restart(third, old)
+        await restart(third, oldest)
         assert await third.has_printed(f'has format {RELEASE + 1}')
         assert await third.ended() == 1
         third.environment = PRESENT  # it has an old snapshot, and a log of both versions
