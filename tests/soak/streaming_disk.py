@@ -23,7 +23,8 @@ from consensual.testing.simulation.disk import Disk, MountedDisk
 from consensual.testing.simulation.environment import Environment
 from consensual.testing.simulation.process import Process
 from consensual.testing.simulation.virtual_clock import VirtualClock
-from consensual.testing.traces.whole_snapshots import whole_data, with_whole_snapshot
+from consensual.testing.traces.whole_snapshots import whole_data
+from tests.soak.whole_snapshots import WholeSnapshots, with_whole_snapshot
 
 STAGING_TIME = 0.005
 """Seconds between two staged chunks."""
@@ -51,7 +52,7 @@ def streaming_disks(world: Environment, chunk_size: int) -> Iterator[None]:
             return disk
 
         world.make_disk = make_disk
-        world.streams_snapshots = True
+        world.wrap_recorder = WholeSnapshots
         yield
 
 
