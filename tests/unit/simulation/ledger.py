@@ -84,7 +84,7 @@ class Ledgers(Simulation):
     def solo(self, name: str) -> Call[str | None]:
         """Let a node start a cluster of its own, with its present log."""
         self.solos += 1
-        return self[name].solo()
+        return self[name].solo(force=True)
 
     def finish(self, call: Call[Any]) -> Any:
         """Let time pass until a call ends; return its result or its error."""

@@ -34,7 +34,7 @@ def test_solo_while_a_reply_is_on_its_way_breaks_no_invariant(simulation: Ledger
     assert leader is not None
     node = next(node for node in simulation if node is not leader)
     assert node.detach().result() is None
-    node.reset().result()
+    node.operations.reset().result()
     leader.attach_nodes(node.name)
     simulation.run(0.004)  # the node has replied, and the leader has not received the reply yet
     node.solo()

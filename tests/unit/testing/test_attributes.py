@@ -264,7 +264,7 @@ def test_node_that_rejoins_must_have_reset_its_state(cls: type[Log], expected: l
             second.execute('add', number).result()
         assert first.detach_nodes(second).result() is None
         assert simulation.run_until(lambda: second.status.role == 'detached')
-        second.reset().result()
+        second.operations.reset().result()
         assert first.attach_nodes(second).result() is None
         assert violations_after_settle(simulation) == expected
 

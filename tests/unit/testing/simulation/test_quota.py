@@ -25,7 +25,7 @@ def test_queue_refuses_jobs_beyond_the_quota(interrupt: Callable[[SimulatedNode]
         node = simulation.add('n1')
         simulation.run(0.1)
         interrupt(node)
-        node.solo().result()
+        node.operations.solo(force=True).result()
         simulation.run(1)
         put_large_job(node)
         with pytest.raises(Overloaded):

@@ -17,6 +17,6 @@ def test_note_names_a_node_only_while_it_is_removed() -> None:
         assert find_notes(simulation) == []
         assert n1.detach_nodes(n3.url).result() is None
         assert find_notes(simulation) == ['removed from the cluster: n3']
-        n3.reset().result()
+        n3.operations.reset().result()
         assert n1.attach_nodes(n3.url).result() is None
         assert find_notes(simulation) == []
