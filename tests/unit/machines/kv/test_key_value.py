@@ -1,4 +1,4 @@
-"""`KeyValueStore`: the results of its actions and queries (docs/guides/key-value-and-locks.md)."""
+"""`KeyValueStore`: the results of its actions and queries (docs/reference/machines.md)."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""`Lock`: owners, leases and tokens of named locks (docs/guides/key-value-and-locks.md).
+"""`Lock`: owners, leases and tokens of named locks (docs/reference/machines.md).
 
 A token is the index of the command that acquired the lock. So it grows, and skips numbers.
 """

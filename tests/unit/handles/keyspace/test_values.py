@@ -1,0 +1,205 @@
+"""A value reads back equal, or `set` refuses it. A stored value that does not fit raises."""
+
+from base64 import b64encode
+from collections import defaultdict
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from math import inf, nan
+from pathlib import Path
+from typing import Any, NamedTuple, TypedDict
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import pytest
+from msgspec import Struct
+
+from consensual import InvalidParameters
+from tests.unit.handles.keyspace.stores import Account, with_client
+
+NOON = datetime(2030, 3, 30, 12, tzinfo=UTC)
+IN_BERLIN = NOON.astimezone(ZoneInfo('Europe/Berlin'))
+LOOKS_BINARY = {'base64': b64encode(b'\xff\0').decode()}
+
+
+class Colour(Enum):
+    RED = 'red'
+
+
+class Point(NamedTuple):
+    x: int
+
+
+class Options(TypedDict, total=False):
+    size: int
+
+
+class Renamed(Struct, rename='camel'):
+    first_name: str
+
+
+class Row(Struct, array_like=True):
+    number: int
+
+
+@dataclass
+class Savings(Account):
+    rate: int = 0
+
+
+@dataclass
+class Rich:
+    at: datetime = NOON
+    price: Decimal = Decimal('1.10')
+    data: bytes = b'\xff'
+    limit: float | None = None
+    by_id: dict[UUID, tuple[int, ...]] = field(default_factory=dict)
+    colours: frozenset[Colour] = frozenset(Colour)
+    extras: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass
+class Limit:
+    limit: float | None
+
+
+@dataclass(eq=False)
+class Marker:
+    pass
+
+
+def nest(depth: int) -> Any:
+    return [nest(depth - 1)] if depth else 0
+
+
+@pytest.mark.parametrize(
+    ('type_', 'value'),
+    [
+        (Any, {'é': [None, True, 1.5, 2**70, '🙂']}),
+        (Any, LOOKS_BINARY),
+        (Any, nest(20)),
+        (bool, False),
+        (str, ''),
+        (float, 1),
+        (Point, Point(1)),
+        (Options, {}),
+        (Renamed, Renamed('ann')),
+        (dict[int, list[Account]], defaultdict(list, {1: [Account(2)]})),
+        (Rich, Rich(by_id={UUID(int=1): (2,)}, extras={'a': [None]})),
+        (datetime, NOON.astimezone(timezone(timedelta(hours=2)))),
+        (datetime, NOON.astimezone(ZoneInfo('UTC'))),
+    ],
+)
+@with_client
+async def test_value_reads_back_equal(client, type_, value):
+    keys = client.keyspace('k/', type_)
+    changes = keys.watch()
+    await anext(changes)
+    await keys.set('a', value)
+    found = await keys.get('a'), await keys.items(), await anext(changes)
+    assert found == (value, [('a', value)], {'a': value})
+
+
+@with_client
+async def test_record_needs_neither_fields_nor_equality(client):
+    markers = client.keyspace('k/', Marker)
+    await markers.set('a', Marker())
+    assert type(await markers.get('a')) is Marker
+
+
+@pytest.mark.parametrize(
+    ('type_', 'value', 'text'),
+    [
+        (Account, Account('many'), r'Expected `int`, got `str` - at `\$.balance`'),
+        (Account, Savings(), r'would be read back as Account'),
+        (Account, {'balance': 1}, r'would be read back as Account'),
+        (Any, Account(), 'would be read back as'),
+        (Any, (1, 2), r'would be read back as \[1, 2\]'),
+        (Any, {1: 2}, 'would be read back as'),
+        (Any, nan, 'would be read back as None'),
+        (Any, '\ud800', 'surrogates'),
+        (Any, nest(200), 'nested too deeply'),
+        (Path, Path('a'), 'has no JSON form'),
+        (Limit, Limit(inf), 'value.limit is inf'),
+        (Rich, Rich(IN_BERLIN), 'value.at would lose its time zone'),
+        (Rich, Rich(extras={'on': date.min}), 'value.extras.on is'),
+        (dict[datetime, int], {IN_BERLIN: 1}, 'a key of value would lose its time zone'),
+        (set[datetime], {IN_BERLIN}, 'would lose its time zone'),
+        (Row, Row(1), 'remove array_like'),
+    ],
+)
+@with_client
+async def test_set_refuses_a_value_that_would_change(client, type_, value, text):
+    keys = client.keyspace('k/', type_)
+    with pytest.raises(InvalidParameters, match=text):
+        await keys.set('a', value)
+    assert await keys.items() == []
+
+
+async def put_bytes(client: Any, key: bytes, value: bytes) -> None:
+    request = {'key': b64encode(key).decode(), 'value': b64encode(value).decode()}
+    await client.execute('base64_put', request)
+
+
+@pytest.mark.parametrize(
+    ('type_', 'stored', 'text'),
+    [
+        (Account, b'{"balance": "many"}', 'does not fit its type'),
+        (Account, b'plain text', 'does not fit its type'),
+        (Account, b'\xff\0', 'is binary'),
+        (Any, b'\xff\0', 'is binary'),
+    ],
+)
+@with_client
+async def test_stored_value_that_does_not_fit_raises_until_replaced(client, type_, stored, text):
+    keys = client.keyspace('k/', type_)
+    changes = keys.watch()
+    await anext(changes)
+    await put_bytes(client, b'k/a', stored)
+    for read in keys.get('a'), keys.items(), anext(changes), anext(keys.watch()):
+        with pytest.raises(ValueError, match=f"the value of 'k/a' {text}"):
+            await read
+    await client.keyspace('k/', Account).set('a', Account())
+    assert len(await keys.items()) == 1
+
+
+@with_client
+async def test_text_of_an_etcd_client_is_a_str_and_its_binary_keys_are_skipped(client):
+    await put_bytes(client, b'k/a', 'grüß dich'.encode())
+    await put_bytes(client, b'k/\x80', b'1')
+    keys = client.keyspace('k/', str)
+    assert (await keys.get('a'), await keys.items()) == ('grüß dich', [('a', 'grüß dich')])
+
+
+@with_client
+async def test_pydantic_model_is_stored_by_field_names_unless_it_would_change(client):
+    pydantic = pytest.importorskip('pydantic')
+
+    class Login(pydantic.BaseModel):
+        user: str = pydantic.Field(alias='userName')
+        home: Path = Path('home')
+        password: pydantic.SecretStr | None = None
+        cache: int = pydantic.Field(0, exclude=True)
+
+    logins = client.keyspace('k/', list[Login])
+    await logins.set('a', [Login(userName='ann')])
+    for wrong in Login(userName='bob', password='hunter2'), Login(userName='bob', cache=1):  # noqa: S106
+        with pytest.raises(InvalidParameters, match='would be read back') as raised:
+            await logins.set('a', [wrong])
+        assert 'hunter2' not in str(raised.value)
+    assert await logins.get('a') == [Login(userName='ann')]
+    stored = await client.keyspace('k/').get('a')
+    assert stored == [{'user': 'ann', 'home': 'home', 'password': None}]
+
+
+@with_client
+async def test_pydantic_2_10_is_refused_by_name(client, monkeypatch):
+    pydantic = pytest.importorskip('pydantic')
+    model = pydantic.create_model('Model', number=(int, 0))
+    keys = client.keyspace('k/', model)
+    await keys.set('a', model())
+    monkeypatch.setattr(pydantic, 'VERSION', '2.10.6')
+    for call in keys.get('a'), keys.set('b', model()):
+        with pytest.raises(RuntimeError, match=r'needs Pydantic 2\.11 or later'):
+            await call
