@@ -162,6 +162,11 @@ class CompactedLog(RuleBasedStateMachine):
         assert [self.log.term_at(index) for index in self.indexes] == self.known_terms
         stamps = [self.base[2], *(entry.time for entry in self.model)]
         assert [self.log.time_at(index) for index in self.indexes] == stamps
+        assert self.log.last_time == stamps[-1]
+
+    @invariant()
+    def total_size_is_that_of_all_entries(self):
+        assert self.log.total_size == sum(payload_size(entry.payload) for entry in self.model)
 
     @rule(index=st.integers(0, 40), term=st.integers(0, 12))
     def matches_compares_index_and_term(self, index, term):
