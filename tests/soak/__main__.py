@@ -17,6 +17,7 @@ from tests.soak.pipelines import run_pipeline
 from tests.soak.plain_processors import run_plain_processors
 from tests.soak.stale_peers import run_stale_peers
 from tests.soak.timeouts import run_timeouts
+from tests.support.sleepers import checking_sleepers
 
 PROGRESS_INTERVAL = 5.0
 """Seconds of real time between two progress messages."""
@@ -169,6 +170,7 @@ def _has_extra(seed: int) -> bool:
     return (seed + 1) % EXTRA_EVERY == 0
 
 
+@checking_sleepers()
 def _run_seed(
     seed: int, seconds: float, trace: Path | None = None, *, scenario: str | None
 ) -> Report:
