@@ -52,17 +52,15 @@ async def say(user, text):
     return await read_until(user, text)
 
 
-async def test_ctrl_c_says_how_to_leave_and_does_not_end_a_room_of_two():
+@pytest.mark.parametrize('number', [signal.SIGINT, signal.SIGTERM])
+async def test_signal_leaves_the_room_and_does_not_end_a_room_of_two(number):
     first, second = free_urls(2)
     async with asyncio.timeout(TIMEOUT), AsyncExitStack() as stack:
         ann = await enter(stack, 'ann', first)
         assert await say(ann, 'hello') == 'ann: hello'
         bob = await enter(stack, 'bob', second, first)
         assert await say(bob, 'good day') == 'bob: good day'
-        bob.send_signal(signal.SIGINT)
-        assert await say(ann, 'still there?') == 'ann: still there?'
-        assert await read_until(bob, 'Ctrl-D') == '-- press Ctrl-D to leave'
-        bob.stdin.close()
+        bob.send_signal(number)
         assert await bob.wait() == 0
         assert await say(ann, 'alone') == 'ann: alone'
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cached_property, partial
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +12,16 @@ from consensual import retry_temporary
 from tests.integration.examples.trial import NODES, Bug, Trial
 
 ENDED = 'the process has ended'
+
+
+class _Started(nullcontext):
+    """Stands in for a `Cluster` whose node the simulator starts and stops. No signal arrives."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.enter_result, name)
+
+    async def serve_forever(self) -> None:
+        await asyncio.Event().wait()
 
 
 class Program(Trial):
@@ -27,6 +37,7 @@ class Program(Trial):
             return cluster.call_args.kwargs['state']
 
     async def main(self, _: Any, name: str) -> None:
+        self.code.Cluster = lambda url, **_: _Started(self.simulation[url].cluster)
         try:
             await self.code.main(name, [])
         finally:

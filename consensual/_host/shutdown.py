@@ -1,0 +1,73 @@
+"""Handles the signals that ask a program to shut down, while that program is waiting for them."""
+
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, InvalidStateError
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from threading import current_thread, main_thread
+
+if sys.platform == 'win32':
+    # Ctrl-Break is the only signal that another process can send to a single process group.
+    SHUTDOWN_SIGNALS = signal.SIGINT, signal.SIGBREAK
+else:
+    SHUTDOWN_SIGNALS = signal.SIGINT, signal.SIGTERM
+
+ECHO_TIME = 0.1
+"""Seconds for which `serve_forever` still handles the signals after the first one.
+
+A launcher such as `uv run` forwards a signal that its whole group has got, so it can arrive twice.
+"""
+
+_requests: list[Future[None]] = []
+"""Several nodes of one process can wait at once, and can stop waiting in any order."""
+
+_installed = ExitStack()
+
+
+@contextmanager
+def handling_shutdown(handler: Callable[[int, object], None]) -> Iterator[None]:
+    """Set the handler of `SHUTDOWN_SIGNALS`, and restore the earlier ones at the end.
+
+    Unlike those of `loop.add_signal_handler`, it also runs on Windows and while a loop is blocked.
+    """
+    earlier = {number: signal.signal(number, handler) for number in SHUTDOWN_SIGNALS}
+    try:
+        yield
+    finally:
+        for number, previous in earlier.items():
+            if signal.getsignal(number) is handler:  # otherwise the host has set a new one
+                signal.signal(number, signal.SIG_DFL if previous is None else previous)
+
+
+@contextmanager
+def shutdown_request() -> Iterator[Future[None]]:
+    """Yield a future that the first of `SHUTDOWN_SIGNALS` completes."""
+    if current_thread() is not main_thread():
+        raise RuntimeError(
+            'serve_forever() works only in the main thread, because it handles signals: in another '
+            'thread, wait for an event of your own, and then call stop()'
+        )
+    request: Future[None] = Future()
+    request.set_running_or_notify_cancel()  # so that a cancelled waiter leaves it as it is
+    if not _requests:
+        _installed.enter_context(handling_shutdown(partial(_complete_requests, os.getpid())))
+    _requests.append(request)
+    try:
+        yield request
+    finally:
+        _requests.remove(request)
+        if not _requests:
+            _installed.close()
+
+
+def _complete_requests(process_id: int, number: int, _frame: object) -> None:
+    if os.getpid() != process_id:  # a forked child has inherited the handler, but not the nodes
+        _installed.close()
+        signal.raise_signal(number)
+        return
+    for request in _requests:
+        with suppress(InvalidStateError):  # a second signal
+            request.set_result(None)
