@@ -1,10 +1,9 @@
-"""A program like the README's, for the tests of recoveries: `python -m … DIRECTORY URL PEER…`.
+"""A program like the README's, for the tests of recoveries: `python stock.py DIRECTORY URL PEER…`.
 
 Environment variables:
 
     INSTEAD   a file whose `recover` runs instead of `async with cluster`
-    BUG       `differs`: `add` is not deterministic. `corrected`: a negative count raises, and no
-              longer ends the process
+    BUG       `differs`: `add` is not deterministic
 """
 
 import asyncio
@@ -26,8 +25,6 @@ class Stock:
 
     @command
     def add(self, count: int) -> int:
-        if count < 0 and BUG == 'corrected':
-            raise ValueError('negative count')
         if count < 0:
             os._exit(1)
         self.is_bruised = BUG == 'differs'

@@ -75,18 +75,19 @@ class StopCheck:
 
     def skip(self) -> None:
         """Compare nothing, because a snapshot has replaced the replayed state."""
-        self.cancel()
+        self._applier.checkpoint = None
         self._is_reached = True
         self._expected = ''
-
-    def cancel(self) -> None:
-        """Stop waiting for the replay to reach the stop."""
-        self._applier.checkpoint = None
 
     async def has_same_state(self) -> bool:
         """Return whether the replay has reached the recorded state. Call it after the replay."""
         if self._digesting is not None:
             await wait([self._digesting])
+        return self.is_confirmed
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether the replay is known to have reached the recorded state."""
         if not self._expected:
             return self._is_reached
         if self._digesting is None or not has_succeeded(self._digesting):

@@ -24,8 +24,13 @@ from tests.unit.objects.edits.versions import version as version  # noqa: PLC041
 
 REFUSED = 'ProgramOutdated'
 
-HIDDEN_RATE = '* RATE *', "* globals()['RATE'] *"
-"""Makes the rate unreachable by name, so that only a digest or a result shows its change."""
+COUNTS_COPIES = (
+    (
+        'return self.fees\n\n    def restore',
+        'return COPIES.append(self) or self.fees\n\n    def restore',
+    ),
+    ('RATES.update', 'COPIES = []\nRATES.update'),
+)
 
 RETURNS_TOTAL = "return 'paid'", 'return str(self.fees)'
 
@@ -47,13 +52,87 @@ def test_clean_stop_decides_whether_a_replay_is_right(version, size, edit, expec
         assert totals(simulation) == [1] * size
 
 
-def test_digest_finds_an_edit_that_no_fingerprint_shows(version):
-    with running(version(HIDDEN_RATE).Shop, 1) as simulation:
+@pytest.mark.parametrize('size', [1, 3])
+def test_clean_stop_is_compared_although_no_file_has_changed(version, size):
+    shop = version()
+    with running(shop.Shop, size) as simulation:
         prevent_agreed_snapshots(simulation)
         call(simulation.leader, 'pay')
+        simulation.run(1)
         stop(*simulation)
-        deploy(simulation, version(HIDDEN_RATE, ('RATE = 1', 'RATE = 5'), COMMENTED).Shop)
-        assert totals(simulation) == [REFUSED]
+        shop.RATE = 5  # as if it came from the environment
+        deploy(simulation, shop.Shop)
+        assert totals(simulation) == [REFUSED] * size
+        shop.RATE = 1
+        deploy(simulation, shop.Shop)
+        assert totals(simulation) == [1] * size
+
+
+def test_plain_restart_neither_pauses_a_peer_nor_waits_for_a_silent_one(version):
+    shop = version(*COUNTS_COPIES)
+    with running(shop.Machine, 5) as simulation:
+        node, silent = [it for it in simulation if it is not simulation.leader][:2]
+        silent.pause(100)
+        node.execute('pay').result()
+        stop(node)
+        simulation.leader.execute('pay').result()
+        node.restart()
+        simulation.run(0.5)  # until the next heartbeat
+        shop.COPIES.clear()
+        started = simulation.now
+        node.execute('pay').result()
+        assert simulation.now - started < 0.1
+        assert [it for it in shop.COPIES if it is not node.machine] == []
+
+
+@pytest.mark.parametrize('size', [1, 3], ids=['clean stop', 'witness'])
+@pytest.mark.parametrize(('change', 'is_refused'), [(COMMENTED, False), (REFACTORED, True)])
+def test_digest_of_a_users_snapshot_refuses_only_together_with_an_edit(
+    version, size, change, is_refused
+):
+    unstable = (
+        ('return self.fees\n\n    def restore', 'return [self.fees, __name__]\n\n    def restore'),
+        ('self.fees = value', 'self.fees = value[0]'),
+    )
+    with running(version(*unstable).Machine, size) as simulation:
+        node = simulation['n1']
+        node.execute('pay').result()
+        if size == 1:
+            stop(node)
+        deploy(simulation, version(*unstable, change).Machine, node)
+        assert bool(node.status.failure) == is_refused
+
+
+def test_killed_voters_wait_for_the_one_whose_stop_contradicts_them(version):
+    """No file shows the change, except for a comment."""
+    new = version(COMMENTED)
+    new.RATE = 5
+    with running(version().Shop, 3) as simulation:
+        *killed, stopped = simulation
+        prevent_agreed_snapshots(simulation)
+        call(stopped, 'pay')
+        for node in killed:
+            node.crash()
+        stop(stopped)
+        stopped.slow_down(0.005)
+        deploy(simulation, new.Shop)
+        assert totals(simulation) == [REFUSED] * 3
+
+
+def test_voter_whose_later_stop_confirms_it_is_a_witness_against_an_earlier_stop(version):
+    """The edit changes only a payment that was undone before the majority stopped."""
+    clears = 'self.fees -= 1', 'self.fees = 0'
+    with running(version(clears).Shop, 3) as simulation:
+        early, *others = sorted(simulation, key=lambda node: node is simulation.leader)
+        prevent_agreed_snapshots(simulation)
+        call(early, 'pay')
+        stop(early)
+        call(others[0], 'refund')
+        stop(*others)
+        new = version(clears, DEARER).Shop
+        deploy(simulation, new, *others)
+        deploy(simulation, new, early)
+        assert totals(simulation) == [0, 0, 0]
 
 
 def test_stop_confirms_nothing_once_the_node_has_served_again(version):
@@ -189,7 +268,7 @@ def test_clean_stop_of_the_previous_version_lets_a_harmless_edit_start(version):
         prevent_agreed_snapshots(simulation)
         call(simulation.leader, 'pay')
         deploy(simulation, new)
-        assert all('stop the previous version cleanly' in it.status.failure for it in simulation)
+        assert all('stop it cleanly once it serves' in it.status.failure for it in simulation)
         deploy(simulation, old)
         stop(*simulation)
         deploy(simulation, new)
@@ -219,12 +298,73 @@ def test_variable_in_the_error_accepts_only_that_version(version, monkeypatch):
         assert totals(simulation) == [1]
 
 
+def test_variable_that_has_accepted_an_edit_accepts_no_rollback_to_that_version(
+    version, monkeypatch
+):
+    accepted = version(REFACTORED).Shop
+    with running(version().Shop, 1) as simulation:
+        node = simulation.leader
+        call(node, 'pay')
+        deploy(simulation, accepted)
+        monkeypatch.setenv(*re.search(r'(\w+)=(\w+)$', node.status.failure).groups())
+        deploy(simulation, accepted)
+        agree(node)
+        deploy(simulation, version(DEARER).Shop)
+        call(node, 'pay')
+        deploy(simulation, accepted)
+        assert totals(simulation) == [REFUSED]
+
+
+def test_refusal_after_a_kill_names_the_safe_remedy_first_and_the_variable_last(version):
+    with running(version().Shop, 1) as simulation:
+        node = simulation.leader
+        call(node, 'pay')
+        deploy(simulation, version(DEARER).Shop)
+        assert re.search('previous version.*In development.*ACCEPT_REPLAY', node.status.failure)
+
+
+@pytest.mark.parametrize('size', [1, 3])
+def test_small_state_that_has_been_quiet_leaves_nothing_to_prove(version, size):
+    with running(version().Shop, size) as simulation:
+        call(simulation.leader, 'pay')
+        simulation.run(5)
+        deploy(simulation, version(DEARER).Shop)
+        assert totals(simulation) == [1] * size
+
+
+def test_same_files_serve_after_a_power_cut_in_the_middle_of_a_rollout(version):
+    new = version(REFACTORED).Shop
+    with running(version().Shop, 3) as simulation:
+        prevent_agreed_snapshots(simulation)
+        call(simulation.leader, 'pay')
+        *upgraded, lost = simulation
+        for node in upgraded:
+            deploy(simulation, new, node)
+        lost.crash()
+        deploy(simulation, new, *upgraded)
+        assert totals(upgraded) == [1, 1]
+
+
+def test_voter_with_a_stalled_disk_does_not_hold_up_a_majority_without_an_edit(version):
+    with running(version().Shop, 3) as simulation:
+        *sound, sick = sorted(simulation, key=lambda node: node is not simulation.leader)
+        prevent_agreed_snapshots(simulation)
+        stop(sick)
+        call(sound[0], 'pay')
+        new = version(COMMENTED).Shop
+        for node in simulation:
+            node.restart_with(new)
+        sick.disk.stall(120)
+        simulation.run(6)
+        assert totals(sound) == [1, 1]
+
+
 def test_no_read_sees_a_replay_that_is_refused(version):
     with running(version().Shop, 1, write_time=0.01) as simulation:
         node = simulation.leader
         call(node, 'pay')
         node.restart_with(version(DEARER).Shop).result()
-        with pytest.raises(ProgramOutdated, match="The code of 'pay', 'pay_later' has changed"):
+        with pytest.raises(ProgramOutdated, match="Changed: the commands' files"):
             call(node, 'total')
 
 
@@ -277,19 +417,40 @@ def test_first_call_of_an_edited_command_is_compared(version, restarts):
 
 
 def test_only_the_first_call_is_compared_and_only_with_one_witness(version):
-    counted = (
-        'return self.fees\n\n    def restore',
-        'return COPIES.append(self) or self.fees\n\n    def restore',
-    )
-    declared = 'RATES.update', 'COPIES = []\nRATES.update'
-    old = version(counted, declared)
-    new = version(counted, declared, ('+= self.fee\n', '+= self.fee + 0\n'))
+    old = version(*COUNTS_COPIES)
+    new = version(*COUNTS_COPIES, ('+= self.fee\n', '+= self.fee + 0\n'))
     with running(old.Machine, 3) as simulation:
         deploy(simulation, new.Machine, simulation['n3'])
         old.COPIES.clear()
         for _ in range(3):
             simulation['n3'].execute('pay').result()
         assert len(old.COPIES) == 1
+
+
+def test_witness_that_cannot_catch_up_is_passed_over(version):
+    with running(version().Shop, 5) as simulation:
+        oldest, restarted, *others = simulation
+        prevent_agreed_snapshots(simulation)
+        for node in others:
+            deploy(simulation, type(node.machine), node)
+        oldest.transfer_leadership(others[0]).result()
+        call(restarted, 'pay')
+        oldest.disk.stall(300)
+        deploy(simulation, version(REFACTORED).Shop, restarted)
+        simulation.run(3)
+        assert totals([restarted]) == [1]
+
+
+def test_new_node_compares_the_first_call_of_a_command_that_it_has_not_replayed(version):
+    with running(version().Shop, 3) as simulation:
+        prevent_agreed_snapshots(simulation)
+        node = simulation.add('n4')
+        node.restart_with(version(DEARER).Shop).result()
+        simulation.leader.attach_nodes(node).result()
+        simulation.run(3)
+        call(simulation.leader, 'pay')
+        simulation.run(3)
+        assert totals(simulation) == [1, 1, 1, REFUSED]
 
 
 def test_flagged_edit_rolls_out(version):
@@ -338,22 +499,20 @@ def test_reworded_result_raises_no_alarm_at_a_later_restart(version):
 
 
 def test_changed_result_counts_as_an_edit_after_a_kill(version):
-    with running(version(HIDDEN_RATE, RETURNS_TOTAL).Shop, 1) as simulation:
+    with running(version(RETURNS_TOTAL).Shop, 1) as simulation:
         prevent_agreed_snapshots(simulation)
         pay_and_record(simulation)
-        new = version(HIDDEN_RATE, RETURNS_TOTAL, COMMENTED, ('RATE = 1', 'RATE = 5'))
+        new = version(RETURNS_TOTAL, COMMENTED)
+        new.RATE = 5  # as if it came from a package
         deploy(simulation, new.Shop)
         assert totals(simulation) == [REFUSED]
 
 
-@pytest.mark.parametrize('is_clean', [False, True])
-def test_changed_result_with_the_same_source_is_a_problem_until_it_is_undone(version, is_clean):
+def test_changed_result_after_a_kill_with_the_same_files_is_a_problem_until_it_is_undone(version):
     shop = version(RETURNS_TOTAL)
     with running(shop.Shop, 3) as simulation:
         prevent_agreed_snapshots(simulation)
         pay_and_record(simulation)
-        if is_clean:
-            stop(*simulation)
         shop.RATE = 5  # as if it came from the environment
         deploy(simulation, shop.Shop)
         assert [problems(node) for node in simulation] == [['replay']] * 3

@@ -53,7 +53,7 @@ def test_replay_that_computes_another_offset_is_refused(version, install, size):
         stop(*simulation)
         install(NEW_RULE)
         deploy(simulation, shop)
-        assert all('time zone data has changed' in (it.status.failure or '') for it in simulation)
+        assert all("the host's time zone data" in (it.status.failure or '') for it in simulation)
         install(OLD_RULE)
         deploy(simulation, shop)
         assert totals(simulation) == [8] * size
@@ -82,7 +82,7 @@ def test_command_that_looks_up_a_zone_counts_and_the_variable_accepts_it(
         install(NEW_RULE)
         deploy(simulation, shop)
         name, value = re.search(r'(\w+)=([\w-]+)', node.status.failure).groups()
-        monkeypatch.setenv(name, value.partition('-')[0])  # as after an earlier edit
+        monkeypatch.setenv(name, value.rpartition('_')[0])  # as after an earlier edit
         deploy(simulation, shop)
         assert totals(simulation) == ['ProgramOutdated']
         monkeypatch.setenv(name, value)
@@ -104,14 +104,14 @@ def test_replay_that_does_not_depend_on_the_offset_is_served(version, install, i
 
 
 def test_program_without_dates_ignores_the_zone_data(version, install, monkeypatch):
-    """Its replay depends on the environment, so a check would refuse it."""
-    shop = version(('fees -= 1', "fees += int(__import__('os').environ['REFUND'])")).Shop
-    monkeypatch.setenv('REFUND', '1')
-    with running(shop, 1) as simulation:
+    """Its replay depends on the environment, so a comparison with a witness would refuse it."""
+    shop = version(('fees -= 1', "fees += 1 + len(__import__('os').environ['EXTRA'])")).Shop
+    monkeypatch.setenv('EXTRA', '')
+    with running(shop, 3) as simulation:
         prevent_agreed_snapshots(simulation)
         call(simulation.leader, 'refund')
-        stop(*simulation)
+        simulation.run(1)
         install(NEW_RULE)
-        monkeypatch.setenv('REFUND', '2')
-        deploy(simulation, shop)
-        assert totals(simulation) == [2]
+        monkeypatch.setenv('EXTRA', 'x')
+        simulation['n1'].restart_with(shop).result()
+        assert totals([simulation['n1']]) == [2]

@@ -93,6 +93,7 @@ class Machine:
 FILES = {
     '__init__': '',
     'shop': SHOP,
+    'routes': 'TITLE = 1',
     'prices': 'RATE = 1',
     'fines': 'FINE = 0',
     'discounts': 'DISCOUNT = 0',
@@ -124,6 +125,7 @@ def version(tmp_path, monkeypatch):
         for name, text in files.items():
             (package / f'{name}.py').write_text(text)
         invalidate_caches()
+        import_module(f'{package.name}.routes')
         return import_module(f'{package.name}.shop')
 
     yield load

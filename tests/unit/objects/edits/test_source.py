@@ -1,16 +1,27 @@
-"""Which edits count as an edit of a command. After a kill, nothing else decides."""
+"""Which changes count as an edit. After a kill, nothing else decides."""
 
-import ast
 import importlib
+import os
+import sys
+import zipfile
 from pathlib import Path
-from unittest import mock
 
 import pytest
 
-from tests.unit.objects.edits.versions import DEARER, FLAGGED, call, deploy, running, totals
+from tests.unit.objects.edits.versions import (
+    DEARER,
+    FLAGGED,
+    call,
+    deploy,
+    prevent_agreed_snapshots,
+    running,
+    totals,
+)
 from tests.unit.objects.edits.versions import version as version  # noqa: PLC0414 - a fixture
 
-REACHED = {
+REFUSED = 'ProgramOutdated'
+
+EDITS = {
     'literal': DEARER,
     'imported constant': ('RATE = 1', 'RATE = 5'),
     'constant imported by a star': ('DISCOUNT = 0', 'DISCOUNT = 4'),
@@ -21,44 +32,61 @@ REACHED = {
     'hook': ('amount += 0', 'amount += 4'),
     'new field': ('tip: int = 0', "tip: int = 0\n    a: str = ''\n    b: str = ''"),
     'option of a record': ('@dataclass\nclass Bill', '@dataclass(eq=False)\nclass Bill'),
+    'method that no command names': ("'bill'", "'invoice'"),
+    'false constant': ('DISCOUNT = 0', 'DISCOUNT = False'),
+    'feature flag': FLAGGED,
 }
 
-NOT_REACHED = {
+NO_EDITS = {
+    'comment': ('# per cent', '# %'),
     'docstring': ('        fee = 1', '        """Charge a fee."""\n        fee = 1'),
     'formatting': ("return 'paid'", 'return (\n    "paid"  # done\n)'),
-    'query': ('-> int:\n        return self.fees', '-> int:\n        return self.fees + 0'),
-    'command that is not replayed': ('fees -= 1', 'fees -= 2'),
-    'new command': ('    @query', '    @command\n    def close(self) -> None: ...\n\n    @query'),
-    'new attribute': ("    padding: str = ''", "    padding: str = ''\n    refunds: int = 0"),
-    'unused method of a record': ("'bill'", "'invoice'"),
+    'module that the commands do not import': ('TITLE = 1', 'TITLE = 2'),
 }
 
 
-def total_after_a_kill(old, new, *, before=(), after=()):
-    with running(old.Shop, 1, changes=before) as simulation:
+def total_after_a_kill(old, new):
+    with running(old.Shop, 1) as simulation:
         call(simulation.leader, 'pay')
-        deploy(simulation, new.Shop, changes=after)
+        deploy(simulation, new.Shop)
         return totals(simulation)[0]
 
 
-@pytest.mark.parametrize('edit', REACHED.values(), ids=REACHED)
-def test_edit_of_what_a_command_reaches_is_refused_after_a_kill(version, edit):
-    assert total_after_a_kill(version(), version(edit)) == 'ProgramOutdated'
+@pytest.mark.parametrize('edit', EDITS.values(), ids=EDITS)
+def test_edit_is_refused_after_a_kill(version, edit):
+    assert total_after_a_kill(version(), version(edit)) == REFUSED
 
 
-@pytest.mark.parametrize('edit', NOT_REACHED.values(), ids=NOT_REACHED)
-def test_other_edits_start_after_a_kill(version, edit):
-    assert total_after_a_kill(version(), version(edit)) == 1
+@pytest.mark.parametrize('change', NO_EDITS.values(), ids=NO_EDITS)
+def test_other_change_starts_after_a_kill(version, change):
+    assert total_after_a_kill(version(), version(change)) == 1
 
 
-def test_command_that_gains_a_flag_starts_after_a_kill(version):
-    assert total_after_a_kill(version(), version(FLAGGED), after=['dear']) == 1
+@pytest.mark.parametrize(
+    ('place', 'expected'),
+    [('site-packages', 5), ('dist-packages', 5), ('libs', REFUSED), ('libs.zip', REFUSED)],
+)
+def test_imported_module_counts_unless_it_is_installed(
+    version, tmp_path, monkeypatch, place, expected
+):
+    def load(rate):
+        folder = tmp_path / str(rate) / place
+        folder.parent.mkdir()
+        if place.endswith('.zip'):
+            with zipfile.ZipFile(folder, 'w') as archive:
+                archive.writestr('tariffs.py', f'RATE = {rate}')
+        else:
+            folder.mkdir()
+            (folder / 'tariffs.py').write_text(f'RATE = {rate}')
+        monkeypatch.syspath_prepend(folder)
+        sys.modules.pop('tariffs', None)
+        return version(('RATE = 1', 'from tariffs import RATE'))
 
-
-def test_flag_of_another_command_excuses_no_edit(version):
-    new = version(FLAGGED, ('RATE = 1', 'RATE = 5'), ('-= 1', "-= 'lax' in context().changes"))
-    total = total_after_a_kill(version(FLAGGED), new, before=['dear'], after=['dear', 'lax'])
-    assert total == 'ProgramOutdated'
+    with running(load(1).Shop, 1) as simulation:
+        call(simulation.leader, 'pay')
+        deploy(simulation, load(5).Shop)
+        del sys.modules['tariffs']
+        assert totals(simulation) == [expected]
 
 
 @pytest.mark.parametrize(
@@ -67,9 +95,9 @@ def test_flag_of_another_command_excuses_no_edit(version):
         ('pay', ('+= self.fee\n', '+= 5\n'), True),
         ('pay', ('self.fee = 1', 'self.fee = 5'), True),
         ('tip', ('self.pay(1)', '[self.pay(1), self.pay(1)]'), True),
-        ('pay', ('self.fees = value', 'self.fees = int(value)'), False),
+        ('pay', ('self.fees = value', 'self.fees = value  # a number'), False),
     ],
-    ids=['processor', 'constructor', 'lambda', 'restore'],
+    ids=['processor', 'constructor', 'lambda', 'comment'],
 )
 def test_processors_of_a_state_machine_are_covered(version, action, edit, is_refused):
     with running(version().Machine, 1) as simulation:
@@ -79,15 +107,16 @@ def test_processors_of_a_state_machine_are_covered(version, action, edit, is_ref
         assert bool(node.status.failure) == is_refused
 
 
-def test_start_with_the_same_files_parses_nothing(version):
-    """A reload stands for a new process."""
+def test_file_that_changes_between_its_import_and_the_start_counts_as_edited_later(version):
+    """As under `gunicorn --preload`: the old code runs, but the node reads the new file."""
     shop = version()
+    file = Path(shop.__file__)
+    file.write_text(file.read_text().replace('fee = 1 *', 'fee = 50 *'))
     with running(shop.Shop, 1) as simulation:
         call(simulation.leader, 'pay')
-        importlib.reload(shop)
-        with mock.patch.object(ast, 'parse', wraps=ast.parse) as parse:
-            deploy(simulation, shop.Shop)
-        assert (totals(simulation), parse.call_count) == ([1], 0)
+        os.utime(file, (0, 0))  # to the next process, the file is old
+        deploy(simulation, importlib.reload(shop).Shop)
+        assert totals(simulation) == [REFUSED]
 
 
 def test_module_that_appears_is_an_edit(version):
@@ -98,20 +127,21 @@ def test_module_that_appears_is_an_edit(version):
         Path(shop.__file__).with_name('local.py').write_text('RATE = 5')
         importlib.invalidate_caches()
         deploy(simulation, importlib.reload(shop).Shop)
-        assert totals(simulation) == ['ProgramOutdated']
+        assert totals(simulation) == [REFUSED]
 
 
-def test_fingerprints_are_those_of_the_imported_files(version):
+def test_source_is_that_of_the_imported_files(version):
     """A deployment replaces the files while the process runs. Only an import changes its code."""
     shop = version()
     with running(shop.Shop, 1) as simulation:
+        prevent_agreed_snapshots(simulation)
         call(simulation.leader, 'pay')
         file = Path(shop.__file__)
         file.write_text(file.read_text().replace('fee = 1 *', 'fee = 50 *'))
         deploy(simulation, shop.Shop)
         assert totals(simulation) == [1]
         deploy(simulation, importlib.reload(shop).Shop)
-        assert totals(simulation) == ['ProgramOutdated']
+        assert totals(simulation) == [REFUSED]
 
 
 def test_path_that_cannot_be_examined_does_not_prevent_a_start(version):
