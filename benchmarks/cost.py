@@ -34,6 +34,7 @@ class Load(NamedTuple):
 
 LOADS = {
     'lone': Load('a lone command', 'add', 1, 50),
+    'enqueue': Load('a lone `enqueue` in memory', 'enqueue', 1, 50, 'cost_memory'),
     'add': Load('a command, one of 256', 'add', 256, 2048),
     'put': Load('`put`', 'put', 256, 2048),
     'key': Load('`put(key=)`', 'key', 256, 2048),

@@ -33,6 +33,15 @@ def file_system(directory: Path) -> str:
     return max(inside, key=lambda field: len(field[1]))[2]
 
 
+def cpu_time_of(process_id: int) -> float | None:
+    """Return the CPU seconds of all threads of a process; None if the system does not tell."""
+    if not STATISTICS.exists():
+        return None
+    # See proc_pid_stat(5). The name of the program, in brackets, may contain spaces.
+    fields = Path(f'/proc/{process_id}/stat').read_bytes().rpartition(b')')[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf('SC_CLK_TCK')
+
+
 @contextmanager
 def reporting_other_load() -> Iterator[None]:
     """Print after the block whether the machine was busy. Its child processes must have ended."""

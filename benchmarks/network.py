@@ -9,6 +9,7 @@ import importlib.metadata
 import importlib.util
 import statistics
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -28,12 +29,15 @@ from benchmarks.network_systems import (
     DEADLINE_WRITERS,
     FAULTS,
     GRPC,
+    HOT_TRANSACTIONS,
     HTTP,
     LOADS,
     ONE_READER,
     ONE_WRITER,
+    PROCESSES,
     READERS,
     SNAPSHOT_EVERY,
+    TRANSACTIONS,
     WRITERS,
     Cluster,
     Etcd,
@@ -42,6 +46,7 @@ from benchmarks.network_systems import (
     PySyncObjQuick,
     PySyncObjUnbatched,
     Serve,
+    ServeEarlier,
     ServeInline,
     Servers,
 )
@@ -49,7 +54,10 @@ from benchmarks.tables import Figures, Ratio, describe_runs, format_values, prin
 
 SYSTEMS = {
     system.__name__: system
-    for system in (Serve, ServeInline, Etcd, Cluster, PySyncObj, PySyncObjUnbatched, PySyncObjQuick)
+    for system in (
+        *(Serve, ServeEarlier, ServeInline, Etcd),
+        *(Cluster, PySyncObj, PySyncObjUnbatched, PySyncObjQuick),
+    )
 }
 OPERATIONS = [*dict.fromkeys(load.operation for load in LOADS)]
 
@@ -95,8 +103,21 @@ RATIOS = (
     against_etcd('256 linearizable readers by gRPC', Row(READERS, Serve, GRPC)),
     against_etcd('256 writers by gRPC, with deadlines', Row(DEADLINE_WRITERS, Serve, GRPC)),
     against_etcd('256 readers by gRPC, with deadlines', Row(DEADLINE_READERS, Serve, GRPC)),
+    against_etcd('`transact`, distinct keys (etcd: STM)', Row(TRANSACTIONS, Serve, CLIENT)),
+    against_etcd('`transact`, one key (etcd: STM)', Row(HOT_TRANSACTIONS, Serve, CLIENT)),
     against_etcd(BY_JSON_API.name, Row(BY_JSON_API, Serve, HTTP)),
 )
+
+EARLIER_RATIOS = [
+    Ratio(
+        f'{row.load.name} by {row.caller}{", p50" if row.load == ONE_WRITER else ""}',
+        P50 if row.load == ONE_WRITER else RATE,
+        row._replace(system=Serve),
+        row,
+    )
+    for row in ROWS
+    if row.system is ServeEarlier
+]
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -121,8 +142,11 @@ def main(arguments: Sequence[str]) -> int:
             [row for row in rows if issubclass(row.system, Servers)], figures, options.round_trip
         )
         print_rows([row for row in rows if not issubclass(row.system, Servers)], figures)
+        print_cpu_times([row for row in rows if (PROCESSES[0], row) in figures], figures)
         if rows:
             print_ratios('as a multiple of etcd', RATIOS, figures)
+        if rows and ServeEarlier in systems:
+            print_ratios('as a multiple of the earlier checkout', EARLIER_RATIOS, figures)
         print_short_runs(rows, figures, options.seconds)
         if options.trials:
             fail_over([each for each in systems if each.can_fail_over], directory, options)
@@ -136,6 +160,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     add('--seconds', type=float, default=5.0, help='of a run, but half for 1 writer; default 5')
     add('--trials', type=int, default=5, help='failovers of each system and kind; default 5')
     add('--systems', nargs='+', choices=SYSTEMS, default=[*SYSTEMS], help='default: all')
+    add('--earlier', type=Path, help='a checkout whose `serve` is measured too, as ServeEarlier')
     add('--operations', nargs='+', choices=OPERATIONS, default=OPERATIONS, help='default: all')
     add(
         '--directory',
@@ -151,6 +176,12 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         help='milliseconds that a proxy adds to all connections; only for `serve` and etcd',
     )
     options = parser.parse_args(arguments)
+    options.systems = [name for name in options.systems if SYSTEMS[name] is not ServeEarlier]
+    if options.earlier is not None:
+        if not (options.earlier / 'benchmarks').is_dir():
+            parser.error(f'{options.earlier} is not a checkout: it has no directory benchmarks')
+        ServeEarlier.checkout = options.earlier
+        options.systems.append(ServeEarlier.__name__)
     if not 0 <= options.round_trip <= LONGEST_ROUND_TRIP:
         parser.error(f'--round-trip must be from 0 to {LONGEST_ROUND_TRIP} milliseconds')
     if options.round_trip:
@@ -193,7 +224,12 @@ def run(
             call = partial(cluster.call, row.caller, row.load.operation, callers=row.load.callers)
             seconds = options.seconds / (2 if row.load == ONE_WRITER else 1)
             call(seconds=WARM_UP * seconds)
-            for figure, value in call(seconds=seconds).items():
+            before, began_at = cluster.cpu_times(row.caller), time.monotonic()
+            measured = call(seconds=seconds)
+            operations = measured[RATE] * (time.monotonic() - began_at)
+            for process, cpu_time in cluster.cpu_times(row.caller).items():
+                measured[process] = 1e6 * (cpu_time - before[process]) / operations
+            for figure, value in measured.items():
                 figures[figure, row].append(value)
 
 
@@ -237,12 +273,24 @@ def print_rows(rows: Sequence[Row], figures: Figures, round_trip_ms: float = 0.0
         print(f'| {row.load.name} | {row.system.name} | {row.caller} | {cells} |')
 
 
+def print_cpu_times(rows: Sequence[Row], figures: Figures) -> None:
+    """Print each process's CPU time for one operation, as the median of all runs."""
+    if not rows:
+        return
+    print(f'\n| CPU time for one operation, µs | system | caller | {" | ".join(PROCESSES)} |')
+    print('|---|---|---|' + '---:|' * len(PROCESSES))
+    for row in sorted(rows, key=lambda row: LOADS.index(row.load)):
+        cells = ' | '.join(f'{statistics.median(figures[each, row]):,.0f}' for each in PROCESSES)
+        print(f'| {row.load.name} | {row.system.name} | {row.caller} | {cells} |')
+
+
 def print_short_runs(rows: Sequence[Row], figures: Figures, seconds: float) -> None:
     """Name the measurements of throughput whose runs may have been too short for a snapshot."""
     short = [
         f'{row.load.name} ({row.system.name}, {row.caller})'
         for row in rows
         if row.load not in (ONE_WRITER, ONE_READER, READERS, DEADLINE_READERS)
+        and row.load not in (TRANSACTIONS, HOT_TRANSACTIONS)
         and not issubclass(row.system, PySyncObj)  # which has a rule of its own
         and statistics.median(figures[RATE, row]) * seconds < SNAPSHOT_EVERY
     ]

@@ -64,12 +64,13 @@ class Worker:
     """A worker process that runs operations on request: see `operations`.
 
     worker: see `command_of`.
+    checkout: the checkout whose worker and library run.
     timeout: seconds that an operation may take, in addition to its parameter `seconds`.
     """
 
     timeout = 60.0
 
-    def __init__(self, worker: str | Path, *arguments: object) -> None:
+    def __init__(self, worker: str | Path, *arguments: object, checkout: Path = ROOT) -> None:
         self.name = f'{worker} {" ".join(map(str, arguments))}'
         self.process = subprocess.Popen(
             command_of(worker, *arguments),
@@ -78,7 +79,7 @@ class Worker:
             text=True,
             bufsize=1,
             env={},
-            cwd=ROOT,
+            cwd=checkout,
         )
 
     def send(self, operation: str, **parameters: object) -> None:

@@ -18,6 +18,21 @@ class LoadClient:
         query = self.client.query
         return await load.run_for(callers, seconds, lambda at: query('get', {'key': load.key(at)}))
 
+    async def transact(self, callers: int, seconds: float) -> dict:
+        return await self._increment(callers, seconds, keys=callers)
+
+    async def transact_hot(self, callers: int, seconds: float) -> dict:
+        return await self._increment(callers, seconds, keys=1)
+
+    async def _increment(self, callers: int, seconds: float, keys: int) -> dict:
+        counters = self.client.keyspace('counter', int)
+
+        async def increment(key: str) -> None:
+            await counters.set(key, await counters.get(key, 0) + 1)
+
+        transact = self.client.transact
+        return await load.run_for(callers, seconds, lambda at: transact(increment, str(at % keys)))
+
     async def bulk(self, callers: int, seconds: float) -> dict:
         assert callers == 1
         execute = self.client.execute_many

@@ -11,6 +11,7 @@ import (
 	"log"
 	"os"
 	"sort"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -69,7 +70,7 @@ func run(clients []*clientv3.Client, load request) summary {
 	calls := make([]call, load.Callers)
 	for i := range calls {
 		var release func()
-		calls[i], release = newCaller(clients[i%len(clients)], load.Operation)
+		calls[i], release = newCaller(clients[i%len(clients)], load.Operation, i)
 		defer release()
 	}
 	begin := time.Now()
@@ -93,7 +94,7 @@ func run(clients []*clientv3.Client, load request) summary {
 type call func(ctx context.Context, key string) error
 
 // newCaller returns the call that one caller repeats, and a function to run after the measurement.
-func newCaller(client *clientv3.Client, operation string) (call, func()) {
+func newCaller(client *clientv3.Client, operation string, number int) (call, func()) {
 	if operation == "lock" {
 		return newLocker(client)
 	}
@@ -110,6 +111,8 @@ func newCaller(client *clientv3.Client, operation string) (call, func()) {
 		"read":                read,
 		"write_with_deadline": withDeadline(write),
 		"read_with_deadline":  withDeadline(read),
+		"transact":            newIncrementer(client, number),
+		"transact_hot":        newIncrementer(client, 0),
 	}[operation]
 	if !isKnown {
 		log.Fatalf("unknown operation %q", operation)
@@ -122,6 +125,20 @@ func withDeadline(send call) call {
 		ctx, cancel := context.WithTimeout(ctx, deadline)
 		defer cancel()
 		return send(ctx, key)
+	}
+}
+
+// newIncrementer returns a call that adds 1 to a counter, in a transaction that the client repeats
+// after each conflict.
+func newIncrementer(client *clientv3.Client, counter int) call {
+	key := fmt.Sprintf("counter%d", counter)
+	return func(context.Context, string) error {
+		_, err := concurrency.NewSTM(client, func(stm concurrency.STM) error {
+			count, _ := strconv.Atoi(stm.Get(key)) // 0 for a missing key
+			stm.Put(key, strconv.Itoa(count+1))
+			return nil
+		})
+		return err
 	}
 }
 

@@ -4,12 +4,13 @@ import os
 import re
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from benchmarks import cost, plot, workers
-from benchmarks.host import describe_other_load
+from benchmarks.host import cpu_time_of, describe_other_load
 from benchmarks.network import RATIOS, ROWS, running
 from benchmarks.network_systems import CLIENT, GRPC, Etcd, Serve
 from benchmarks.size import find_missed
@@ -41,6 +42,7 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
         '; one run of 0.5 s.\n',
         '| 1 writer | `serve --inline-writes` | `Client` | ',
         '| 1 bulk call | `serve` | `Client` | ',
+        '| 64 transactions, one key | `serve` | `Client` | ',
         '| 256 writers by REST | `serve` | bare HTTP | ',
         '| 1 writer | `Cluster` | on a follower | ',
         '| 1 linearizable reader | `Cluster` | on a follower | ',
@@ -55,6 +57,13 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
 def test_proxy_delays_the_client_and_the_peers(tmp_path: Path) -> None:
     with running(Serve, tmp_path, round_trip_ms=80) as cluster:
         assert cluster.call(CLIENT, 'read', callers=1, seconds=0.3)['p50_ms'] >= 2 * 80
+
+
+@pytest.mark.skipif(sys.platform != 'linux', reason='reads /proc')
+def test_cpu_time_of_a_process_is_what_it_measures_itself() -> None:
+    before = time.process_time()
+    measured = cpu_time_of(os.getpid())
+    assert before - 0.05 <= measured <= time.process_time() + 0.05
 
 
 def test_run_on_a_busy_machine_is_marked_as_not_valid() -> None:
@@ -136,6 +145,13 @@ def test_cost_of_a_lone_command_repeats_within_one_percent() -> None:
     first, second = (cost.measure(cost.LOADS['lone'], ROOT) for _ in range(2))
     assert (first['commands'], first['messages']) == (1, 6)
     assert first['bytecodes'] == pytest.approx(second['bytecodes'], rel=0.01)
+
+
+@pytest.mark.more
+@pytest.mark.skipif(sys.version_info < (3, 12), reason='needs sys.monitoring')
+def test_cost_in_memory_counts_a_request_and_a_reply_for_each_follower() -> None:
+    figures = cost.measure(cost.LOADS['enqueue'], ROOT)
+    assert (figures['commands'], figures['messages']) == (1, 4)
 
 
 @pytest.mark.more
