@@ -40,6 +40,9 @@ ENUM_LITERAL = 'as=members'
 MARKS = '$as'
 """The key under which a stored record has the marks of its fields; see `objects.codec.fields`."""
 
+Names = tuple[tuple[int, str], ...]
+"""The names of some classes, each after its position in `Schema.types`. They are never sent."""
+
 
 class Field(Struct, frozen=True, array_like=True):
     """A field of a record, a parameter of a command, or an attribute of the state.
@@ -142,14 +145,24 @@ class Schema(Struct, frozen=True, omit_defaults=True):
                 types[position] = Record(kept, type_.is_array, type_.tag)
         return tuple(types)
 
-    def count_fields(self, prefix: str, attribute: str) -> Counter[str]:
+    def types_in(self, type_: Any) -> dict[str, Any]:
+        """Return the types of a record's fields, by name; {} for another type, or for None."""
+        record = self.types[type_] if isinstance(type_, int) else None
+        return {it.name: it.type for it in record.fields} if isinstance(record, Record) else {}
+
+    def type_at(self, path: str) -> Any:
+        """Return the type of an attribute, such as 'shop.mails.jobs'; None if there is none."""
+        first = path.partition('.')[0] + '.'
+        prefix = first if first in self.state else ''
+        type_ = self.state.get(prefix)
+        for name in path.removeprefix(prefix).split('.'):
+            type_ = self.types_in(type_).get(name)
+        return type_
+
+    def count_fields(self, path: str) -> Counter[str]:
         """Return how many of the record types within an attribute have a field of each name."""
         names = Counter[str]()
-        position = self.state.get(prefix)
-        component = None if position is None else self.types[position]
-        if not isinstance(component, Record):
-            return names
-        pending = [field.type for field in component.fields if field.name == attribute]
+        pending = [self.type_at(path)]
         seen = set()
         while pending:
             type_ = pending.pop()
@@ -157,9 +170,8 @@ class Schema(Struct, frozen=True, omit_defaults=True):
                 pending += [item for item, _ in pairs_of(type_, type_)]
             elif isinstance(type_, int) and type_ not in seen:
                 seen.add(type_)
-                if isinstance(record := self.types[type_], Record):
-                    names.update(field.name for field in record.fields)
-                    pending += [field.type for field in record.fields]
+                names.update(self.types_in(type_).keys())
+                pending += self.types_in(type_).values()
         return names
 
     def key_of(self, type_: Any) -> str:

@@ -27,7 +27,7 @@ from tests.unit.objects.deployments import follower_of, running
 def shop(*, is_new=True, flag='', stock=0):  # noqa: C901 - one class in several versions
     """The new version also lists the payers, but only behind `flag`, if there is one.
 
-    stock: the length of the default of another new attribute, to which nothing writes.
+    stock: the length of the default of another new attribute.
     """
 
     @dataclass
@@ -67,6 +67,11 @@ def shop(*, is_new=True, flag='', stock=0):  # noqa: C901 - one class in several
         def visit(self) -> None:
             if is_new:
                 self.visits.value += 1
+
+        @command
+        def restock(self) -> None:
+            if stock:
+                self.shelves = (*self.shelves[1:], 1)
 
         @command
         def browse(self) -> int:
@@ -174,7 +179,7 @@ def test_held_nodes_refuse_only_that_command_until_the_activation(size, caplog):
         node.node.logger.addHandler(caplog.handler)
         with pytest.raises(ProcessorFailed):
             call(node, 'pay')
-        assert "refuses 'pay' until the attribute 'payers' is active" in caplog.text
+        assert "until the activation: 'pay' writes to the new attribute" in caplog.text
         for each in simulation:
             with pytest.raises(NotInUse, match=r"'payers'.*run `consensual upgrade`"):
                 call(each, 'pay')
@@ -273,13 +278,13 @@ def test_replay_from_before_the_activation_refuses_nothing():
         assert node.machine.payers == ['bob', 'bob']
 
 
-def test_attribute_that_is_too_large_to_compare_gets_a_warning(caplog):
+def test_write_to_a_new_attribute_with_a_long_default_is_found():
     with running(OLD, 1) as simulation:
         node = simulation.leader
         deploy(simulation, shop(stock=5000), node, hold=True)
         call(node, 'browse')
-        node.call(node.node.operations.upgrade()).result()
-        assert "the attribute 'shelves' before its activation is discarded" in caplog.text
+        with pytest.raises(ProcessorFailed, match="attribute 'shelves'"):
+            call(node, 'restock')
 
 
 def test_class_variable_of_a_new_record_is_not_a_write():
@@ -492,7 +497,7 @@ def test_write_to_a_nested_part_stops_the_node():
         deploy(simulation, ShopWithOffice, node)
         call(simulation.leader, 'visit')
         simulation.run(3)
-        assert "new attribute 'office.mails'" in node.status.failure
+        assert "new attribute 'office.mails." in node.status.failure
 
 
 def count_function_calls(node):

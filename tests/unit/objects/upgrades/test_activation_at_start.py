@@ -1,4 +1,4 @@
-"""A start waits for a due activation. If it cannot, writes to a new field get a warning."""
+"""A start waits for a due activation."""
 
 from dataclasses import dataclass, field
 
@@ -61,7 +61,7 @@ def restart_all(simulation, cls, **options):
 
 
 def warnings_in(caplog):
-    return [text for text in caplog.messages if 'discarded' in text]
+    return [text for text in caplog.messages if 'writes to the new' in text]
 
 
 # The wait.
@@ -193,39 +193,6 @@ def test_first_call_on_the_files_of_an_earlier_protocol_is_applied(monkeypatch):
         monkeypatch.undo()
         simulation['n1'].restart()
         assert simulation['n1'].execute('count', 'abc').result() == 3
-
-
-# Writes that are reset all the same, because their attribute is too long to search.
-
-
-@pytest.mark.parametrize('orders', [500, pytest.param(5000, marks=pytest.mark.more)])
-@pytest.mark.parametrize('cause', ['upgrade', 'take_snapshot'])
-def test_discarded_write_to_a_field_is_named_once(cause, orders, caplog):
-    with running(shop(), 1) as simulation:
-        node = simulation['n1']
-        call(simulation, 'reserve', orders)
-        call(simulation, 'sell')  # its replay writes the same as the later call
-        node.restart_with(shop('field'), hold=True)
-        for _ in range(2):
-            node.call(node.machine.sell()).result()
-            node.call(getattr(node.node.operations, cause)()).result()
-            (warning,) = warnings_in(caplog)
-            assert "'is_paid' in 'orders'" in warning
-
-
-@pytest.mark.parametrize('flag', ['', 'sold'])
-def test_rolling_deployment_warns_unless_the_write_to_a_field_has_a_flag(flag, caplog):
-    with running(shop()) as simulation:
-        call(simulation, 'reserve', 500)
-        first = follower_of(simulation)
-        first.restart_with(shop('field', flag), changes=['sold'])
-        first.call(first.machine.sell()).result()
-        for node in simulation:
-            if node is not first:
-                node.restart_with(shop('field', flag), changes=['sold'])
-        assert simulation.run_until(lambda: 'sold' in first.status.in_use)
-        simulation.run(1)
-        assert len(warnings_in(caplog)) == (0 if flag else 1)
 
 
 @pytest.mark.parametrize('addition', ['attribute', 'field'])

@@ -4,14 +4,15 @@ These tests run in real time, because the storage has a thread.
 """
 
 import decimal
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from pathlib import Path
 
 import pytest
 
 from consensual import Cluster, command
-from consensual.raft.errors import UnknownAction
+from consensual.collections import Queue
+from consensual.raft.errors import ProgramOutdated, UnknownAction
 from tests.support.objects.stock import Counter
 
 pytestmark = pytest.mark.asyncio
@@ -48,7 +49,7 @@ async def test_release_with_a_new_command_can_be_rolled_back_until_that_is_calle
         async with one_node(state, tmp_path) as cluster:
             await cluster.node.operations.upgrade()
             assert await state.add() == count
-    assert caplog.text.count("a is missing commands that its cluster has: 'subtract'") == 1
+    assert 'missing commands' not in caplog.text  # no member can call it
     async with one_node(New(), tmp_path) as cluster:
         assert await cluster.state.subtract() == 3
     with pytest.raises(UnknownAction, match="no handler for the command 'subtract'"):
@@ -93,3 +94,15 @@ async def test_decimal_context_of_the_cluster_outlives_that_of_the_process(
                 assert await cluster.state.split(3) == third
                 await cluster.node.take_snapshot()
     assert f'use the decimal context of the cluster ({first} digits' in caplog.text
+
+
+async def test_error_about_a_removed_field_of_a_job_names_its_class(tmp_path: Path) -> None:
+    def office(*fields: str) -> object:
+        mail = make_dataclass('Mail', [(name, str) for name in fields])
+        return make_dataclass('Office', [('mails', Queue[mail])])(Queue[mail]())
+
+    async with one_node(office('to', 'subject'), tmp_path):
+        pass
+    with pytest.raises(ProgramOutdated, match="the field 'subject' of 'Mail'"):
+        async with one_node(office('to'), tmp_path):
+            pass
