@@ -101,7 +101,8 @@ async def test_node_without_a_command_stops_only_when_the_log_has_it(caplog):
         cluster.make('c', processors={'go': len})
         await join(cluster, 'abc')
         assert await cluster['c'].execute('go', 'ab') == 2
-        assert "c is missing commands that its cluster has: 'rare'" in caplog.text
+        warning = "c is missing commands that its cluster has: 'rare'"
+        await cluster.until(lambda: warning in caplog.text)
         await cluster['a'].execute('rare', '')
         await cluster.until(lambda: cluster['c'].status.failure)
         with pytest.raises(UnknownAction, match="no handler for the command 'rare'"):
