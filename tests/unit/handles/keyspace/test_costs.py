@@ -1,0 +1,33 @@
+"""Reads do no work for records and keys that do not concern them."""
+
+from tests.support.work import count_calls
+from tests.unit.handles.keyspace.stores import Account, with_client
+
+
+@with_client
+async def test_type_costs_a_get_outside_a_transaction_no_call_for_each_record(client):
+    ledgers = client.keyspace('ledgers/', dict[str, list[int]])
+    await ledgers.set('a', {str(number): [number] for number in range(2000)})
+    with count_calls() as untyped:
+        expected = await client.keyspace('ledgers/').get('a')
+    with count_calls() as typed:
+        assert await ledgers.get('a') == expected
+    assert typed[0] - untyped[0] < 2000
+
+
+@with_client
+async def test_reading_a_prefix_makes_no_call_for_each_key_that_was_read_before(client):
+    accounts = client.keyspace('accounts/', Account)
+
+    async def fill():
+        for number in range(2000):
+            await accounts.set(f'a{number}', Account())
+
+    async def read():
+        await accounts.items('a')
+        with count_calls() as calls:
+            assert await accounts.items('b') == []
+        return calls[0]
+
+    await client.transact(fill)
+    assert await client.transact(read) < 2000
