@@ -63,7 +63,7 @@ SHORT_CONSTANTS = {
     'driver.apply.capture.DISK_PATIENCE': 0.0,
     'driver.apply.capture.LONG_PAUSE': 0.0,
     'driver.monitoring.backlog.INTERVAL': 0.5,
-    'driver.monitoring.backlog.QUIET_START': 1.0,
+    'driver.monitoring.problem_log.QUIET_START': 1.0,
     'driver.background.expiry.CLOCK_INTERVAL': 0.5,
     'driver.background.expiry.CLOCK_TOLERANCE': 0.05,
     'driver.background.expiry.TIMEOUT': 0.5,
