@@ -13,15 +13,15 @@ A message that has waited in a queue looks fresh, so a follower can notice its l
 The lag does not affect the protocol.
 """
 
-from dataclasses import dataclass
 from math import inf
+
+from msgspec import Struct
 
 MAX_LAG_TIME = 2.0
 """Seconds by which a follower may be behind. A longer election timeout takes its place."""
 
 
-@dataclass(slots=True)
-class Lag:
+class Lag(Struct):
     """How far a follower is behind the commit index of its leader.
 
     goal: the commit index that ends the current round. Invariant: it is 0, or comes from the leader

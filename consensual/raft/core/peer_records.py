@@ -3,12 +3,12 @@
 All times are seconds of the leader's monotonic clock.
 """
 
-from dataclasses import dataclass
 from math import inf
 
+from msgspec import Struct
 
-@dataclass(slots=True, eq=False)
-class Liveness:
+
+class Liveness(Struct, eq=False):
     """When a peer has last replied, and last taken data. CheckQuorum and removals depend on it."""
 
     # When the peer last replied in this term. The creation of this record counts as a reply, and so
@@ -28,8 +28,7 @@ class Liveness:
     behind_for: float = 0.0
 
 
-@dataclass(slots=True, eq=False)
-class CatchUpRound:
+class CatchUpRound(Struct, eq=False):
     """A round of a learner's catch-up (thesis §4.2.1).
 
     It ends when the learner has all entries that the leader had when the round started.
@@ -42,8 +41,7 @@ class CatchUpRound:
     started_at: float
 
 
-@dataclass(slots=True, eq=False)
-class Standing:
+class Standing(Struct, eq=False):
     """A peer's place in the membership: whether it is catching up, is removed or lost its data."""
 
     # When the leader noticed `replying_as`. A stall of the leader resets this time.
@@ -65,8 +63,7 @@ class Standing:
     removed_at: int | None = None
 
 
-@dataclass(slots=True, eq=False)
-class Diagnosis:
+class Diagnosis(Struct, eq=False):
     """What explains a peer's trouble to an operator. No rule of Raft reads it."""
 
     # Why the latest failed message to the peer has failed, and when. It belongs to an earlier
