@@ -328,3 +328,17 @@ def test_stalled_disk_of_a_learner_does_not_block_the_promotion_of_another():
             reply = WriteInProgress(request.route.reply_route(), request.number, durable)
             core.reply(request, reply)
     assert 'e' in {voter.id for voter in core.state.configuration.voters}
+
+
+@pytest.mark.parametrize(
+    'change',
+    [Durability.hard_state_changed, Durability.snapshot_taken, lambda it: it.log_changed(1)],
+)
+def test_every_change_is_durable_after_the_next_write(change):
+    durability = Durability(durable_index=0)
+    for number in 1, 2:
+        change(durability)
+        assert (durability.barrier, durability.is_write_due) == (number, True)
+        assert durability.begin_write(Log(), None, snapshot=None).number == number
+        durability.complete_write(number)
+        assert not durability.is_write_due
