@@ -83,3 +83,12 @@ def test_check_finds_a_forgotten_wake(monkeypatch, owner, wake, sleeper):
     monkeypatch.setattr(owner, wake, lambda *_: None)
     with pytest.raises(ForgottenWakeError, match=sleeper):
         execute_and_attach()
+
+
+def test_forgotten_wake_only_delays_a_command(monkeypatch):
+    monkeypatch.setattr(Scope, 'wake', lambda *_: None)
+    with closing(Ledgers()) as simulation:
+        first, *_ = simulation.start_cluster(THREE)
+        for number in range(3):
+            simulation.run(1)
+            assert first.execute('put', number).result() == number
