@@ -6,7 +6,6 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from threading import current_thread, main_thread
 
 if sys.platform == 'win32':
@@ -21,8 +20,8 @@ ECHO_TIME = 0.1
 A launcher such as `uv run` forwards a signal that its whole group has got, so it can arrive twice.
 """
 
-_requests: list[Future[None]] = []
-"""Several nodes of one process can wait at once, and can stop waiting in any order."""
+_requests: dict[Future[None], int] = {}
+"""Each with the id of its process. Several nodes can wait at once, and can stop in any order."""
 
 _installed = ExitStack()
 
@@ -52,22 +51,26 @@ def shutdown_request() -> Iterator[Future[None]]:
         )
     request: Future[None] = Future()
     request.set_running_or_notify_cancel()  # so that a cancelled waiter leaves it as it is
-    if not _requests:
-        _installed.enter_context(handling_shutdown(partial(_complete_requests, os.getpid())))
-    _requests.append(request)
+    _requests[request] = os.getpid()
     try:
+        if _find_own_requests() == [request]:
+            _installed.enter_context(handling_shutdown(_complete_requests))
         yield request
     finally:
-        _requests.remove(request)
-        if not _requests:
+        if _find_own_requests() == [request]:
             _installed.close()
+        del _requests[request]
 
 
-def _complete_requests(process_id: int, number: int, _frame: object) -> None:
-    if os.getpid() != process_id:  # a forked child has inherited the handler, but not the nodes
+def _find_own_requests() -> list[Future[None]]:
+    return [request for request, process in _requests.items() if process == os.getpid()]
+
+
+def _complete_requests(number: int, _frame: object) -> None:
+    requests = _find_own_requests()
+    if not requests:  # as in a forked child, which has inherited the handler, but not the nodes
         _installed.close()
         signal.raise_signal(number)
-        return
-    for request in _requests:
+    for request in requests:
         with suppress(InvalidStateError):  # a second signal
             request.set_result(None)

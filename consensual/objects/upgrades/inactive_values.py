@@ -11,7 +11,7 @@ from copy import deepcopy
 from functools import partial
 from inspect import signature
 from itertools import chain, compress, islice, repeat
-from operator import and_, attrgetter, is_, itemgetter, ne
+from operator import attrgetter, is_, itemgetter, ne
 from typing import Any
 
 from msgspec import UNSET
@@ -91,13 +91,14 @@ class _NewField:
         )
 
     def _was_assigned(self, records: list[Any], earlier: list[Any], before: list[Any]) -> bool:
-        """Return whether a field that its class fills has changed in a record that stayed in place.
+        """Return whether a field that its class fills has changed in a known record.
 
         Any other value may be the class's own, made before a command edited the active fields.
         """
         values = list(self._read(records))
         self._filled = records, values
-        is_changed = map(and_, map(is_, records, earlier), map(ne, values, before))
+        by_id = dict(zip(map(id, earlier), before, strict=True))
+        is_changed = map(ne, values, map(by_id.get, map(id, records), values))
         changed = islice(compress(zip(records, values, strict=True), is_changed), MAX_REBUILDS)
         return any(self._find_filling(it) not in (None, self._encode(new)) for it, new in changed)
 

@@ -19,6 +19,7 @@ from msgspec import Struct, json
 from consensual.raft.commands.built_in import PREFIX
 from consensual.raft.core.configuration import Incarnation, Member
 from consensual.raft.core.log import Log, is_marker
+from consensual.raft.driver.monitoring.problems import advise_verifying
 
 CAPTURE = f'{PREFIX}capture'
 DIGEST = f'{PREFIX}digest'
@@ -89,8 +90,8 @@ class Agreement:
             self.fail(
                 f'the states of {differing[0]} and {voter.id} differ. Either a command was edited '
                 'without a flag in `changes`, a command is not deterministic, or a method changes '
-                'the state without `@command`, as reading d[key] from a defaultdict does. For '
-                'advice, run: consensual verify'
+                'the state without `@command`, as reading d[key] from a defaultdict does. '
+                + advise_verifying(voter.url).removesuffix('.')
             )
         elif not self.awaited:
             self.digest = answer.digest

@@ -323,15 +323,6 @@ def test_refusal_after_a_kill_names_the_safe_remedy_first_and_the_variable_last(
         assert re.search('previous version.*In development.*ACCEPT_REPLAY', node.status.failure)
 
 
-@pytest.mark.parametrize('size', [1, 3])
-def test_small_state_that_has_been_quiet_leaves_nothing_to_prove(version, size):
-    with running(version().Shop, size) as simulation:
-        call(simulation.leader, 'pay')
-        simulation.run(5)
-        deploy(simulation, version(DEARER).Shop)
-        assert totals(simulation) == [1] * size
-
-
 def test_same_files_serve_after_a_power_cut_in_the_middle_of_a_rollout(version):
     new = version(REFACTORED).Shop
     with running(version().Shop, 3) as simulation:

@@ -181,7 +181,7 @@ def test_held_nodes_refuse_only_that_command_until_the_activation(size, caplog):
             call(node, 'pay')
         assert "until the activation: 'pay' writes to the new attribute" in caplog.text
         for each in simulation:
-            with pytest.raises(NotInUse, match=r"'payers'.*run `consensual upgrade`"):
+            with pytest.raises(NotInUse, match=r"'payers'.*call operations.upgrade"):
                 call(each, 'pay')
             assert call(each, 'browse') == 1
         node.call(node.node.operations.upgrade()).result()

@@ -1,10 +1,12 @@
 """Which changes count as an edit. After a kill, nothing else decides."""
 
+import ast
 import importlib
 import os
 import sys
 import zipfile
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -117,6 +119,44 @@ def test_file_that_changes_between_its_import_and_the_start_counts_as_edited_lat
         os.utime(file, (0, 0))  # to the next process, the file is old
         deploy(simulation, importlib.reload(shop).Shop)
         assert totals(simulation) == [REFUSED]
+
+
+@pytest.mark.parametrize(
+    ('code', 'file'),
+    [
+        ('from billing.rules.fees import FEE as FINE', 'billing/rules/fees.py'),
+        ('import billing.taxes; FINE = billing.FEE', 'billing/__init__.py'),
+    ],
+    ids=['folder without __init__.py', 'parent package'],
+)
+def test_lazy_import_is_followed(version, tmp_path, code, file):
+    def load(fee):
+        for name in 'billing/__init__.py', 'billing/taxes.py', 'billing/rules/fees.py':
+            (tmp_path / name).parent.mkdir(exist_ok=True)
+            (tmp_path / name).write_text(f'FEE = {fee}' if name == file else '')
+        forget_billing()
+        return version(('from .fines import FINE', code))
+
+    def forget_billing():
+        for name in [name for name in sys.modules if name.partition('.')[0] == 'billing']:
+            del sys.modules[name]
+
+    with running(load(0).Shop, 1) as simulation:
+        call(simulation.leader, 'pay')
+        deploy(simulation, load(40).Shop)
+        forget_billing()
+        assert totals(simulation) == [REFUSED]
+
+
+def test_start_with_the_same_files_parses_nothing(version):
+    """A reload stands for a new process."""
+    shop = version()
+    with running(shop.Shop, 1) as simulation:
+        call(simulation.leader, 'pay')
+        importlib.reload(shop)
+        with mock.patch.object(ast, 'parse', wraps=ast.parse) as parse:
+            deploy(simulation, shop.Shop)
+        assert (totals(simulation), parse.call_count) == ([1], 0)
 
 
 def test_module_that_appears_is_an_edit(version):

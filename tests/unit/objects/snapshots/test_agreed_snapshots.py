@@ -194,7 +194,7 @@ def test_none_is_taken_before_protocol_5(monkeypatch):
     with running(bank(), 1) as simulation:
         call(simulation, 'pay')
         simulation.run(12)
-        with pytest.raises(NotInUse, match='consensual upgrade'):
+        with pytest.raises(NotInUse, match='upgrade all members'):
             agree(simulation['n1'])
         simulation['n1'].stop().result()
         assert snapshots(simulation) == {None}
@@ -500,7 +500,7 @@ def test_lasting_doubt_is_logged_once_with_a_cure_that_works(caplog):
         node.node.logger.setLevel(logging.WARNING)
         node.node.logger.addHandler(caplog.handler)
         simulation.run(35)
-        assert caplog.text.count('consensual snapshot --all') == 1
+        assert caplog.text.count('take_agreed_snapshot()') == 1
         agree(node)
         call(simulation, 'note', 1)
         simulation.run(12)
@@ -610,7 +610,7 @@ def test_flag_is_retired_only_after_a_snapshot_that_has_it(operation):
         node = simulation['n1']
         call(simulation, 'pay')
         kill_all(simulation, bank(), changes=['dear'])
-        with pytest.raises(ProgramOutdated, match=r"retired 'dear'.*snapshot --all"):
+        with pytest.raises(ProgramOutdated, match=r"retired 'dear'.*agreed_snapshot"):
             node.restart_with(bank(10), retired=['dear']).result()
         kill_all(simulation, bank(), changes=['dear'])
         node.call(getattr(node.node.operations, operation)()).result()
