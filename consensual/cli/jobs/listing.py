@@ -29,8 +29,7 @@ async def list_queues(client: RestClient, options: argparse.Namespace) -> int:
     rows = []
     for queue in await find_queues(client, options):
         summary = await queue.query('consensual_summary')
-        is_paused = summary.get('is_paused', False)  # the previous release omits it
-        rows.append({'queue': queue.name} | summary['sizes'] | {'paused': is_paused})
+        rows.append({'queue': queue.name} | summary['sizes'] | {'paused': summary['is_paused']})
     if options.json:
         for row in rows:
             print_json(row)

@@ -50,7 +50,6 @@ async def _set_queue(client: RestClient, options: argparse.Namespace, *, is_paus
             f'all schedules with `consensual call {queue.name}.{verb}`',
             MISUSED,
         )
-    await queue.check_release()
     return bool(await queue.execute(f'consensual_{verb}'))
 
 

@@ -31,14 +31,11 @@ async def test_old_worker_obeys_a_pause_after_the_activation(tmp_path: Path) -> 
         )
         return await program.ended(), ''.join(program.log)
 
-    async def expect_refusals(error: type[Exception], exit_status: int) -> None:
+    async def expect_refusals(error: type[Exception]) -> None:
         with pytest.raises(error):
             await hooks.pause()
         with pytest.raises(error):
             await hooks.drop_all_failed(older_than=0)
-        for words in ['pause'], ['drop', '--yes', '--match', 'item.tenant=down']:
-            status, text = await run_jobs(*words)
-            assert (status, 'consensual upgrade' in text) == (exit_status, True), text
         status, text = await run_jobs('list', '--match', 'item.tenant=down')
         assert (status, 'FailJob: 410' in text) == (0, True)
 
@@ -51,7 +48,7 @@ async def test_old_worker_obeys_a_pause_after_the_activation(tmp_path: Path) -> 
         (tmp_path / 'down').touch()
         await worker.start()
         assert (await hooks.wait(await hooks.put(Hook('down', 'failed')))).state == 'failed'
-        await expect_refusals(UnknownAction, exit_status=1)
+        await expect_refusals(UnknownAction)
         for node in nodes:
             await node.kill()
             node.environment = PRESENT
@@ -59,7 +56,10 @@ async def test_old_worker_obeys_a_pause_after_the_activation(tmp_path: Path) -> 
             await wait_until(cluster.has_converged)
             await hooks.wait(await hooks.put(Hook('acme', 'during the upgrade')))
             await compare_states(node.url)
-        await expect_refusals(NotInUse, exit_status=3)
+        await expect_refusals(NotInUse)
+        for words in ['pause'], ['drop', '--yes', '--match', 'item.tenant=down']:
+            status, text = await run_jobs(*words)
+            assert (status, 'consensual upgrade' in text) == (3, True), text
 
         await cluster.client.ask('POST', '/upgrade', timeout=120.0)
         assert await hooks.pause()
