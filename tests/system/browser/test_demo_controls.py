@@ -90,9 +90,38 @@ async def test_only_what_was_typed_is_enqueued(browser: Chrome) -> None:
         await until_applied(browser, 'once')
         await type_command(browser, 'x' * 25, Keys.ENTER)
         assert await evaluate(browser, 'all("#command:invalid").length') == 1
+        assert text(browser, '#excess') == '(1 too many)'
         await type_command(browser, Keys.BACKSPACE, Keys.ENTER)
         await until_applied(browser, 'x' * 24)
         assert controls.cluster.nodes['S1'].journal.commands == ['once', 'x' * 24]
+
+
+@pytest.mark.parametrize(
+    ('button', 'order'),
+    [
+        ('#attach', 'attach'),
+        ('[aria-label="Kill S3"]', 'kill'),
+        ('[aria-label="Cut off S3"]', 'cut'),
+    ],
+)
+async def test_double_click_sends_one_order(browser: Chrome, button: str, order: str) -> None:
+    record = 'void (window.sent = [], window.fetch = (_, it) => sent.push(JSON.parse(it.body).do))'
+    async with demo(browser):
+        await evaluate(browser, record)
+        element = browser.find_element('css selector', button)
+        await asyncio.to_thread(ActionChains(browser).double_click(element).perform)
+        assert await evaluate(browser, 'sent') == [order]
+
+
+async def test_page_shows_whole_commands_and_which_states_are_equal(browser: Chrome) -> None:
+    async with demo(browser) as controls:
+        await until(lambda: text(browser, '#states') == 'Equal states on S1, S2, S3: empty')
+        await controls.carry_out(Cut('S3'))
+        await controls.carry_out(Enqueue('a <b>long</b> line'))
+        await until_applied(browser, 'a <b>long</b> line')
+        first, second = text(browser, '#states').splitlines()
+        assert first.endswith(": 'a <b>long</b> line'")
+        assert second.endswith('S3: empty')
 
 
 async def test_log_cell_is_cut_between_characters(browser: Chrome) -> None:

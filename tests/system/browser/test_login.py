@@ -117,6 +117,21 @@ async def test_session_that_is_lost_later_is_explained(browser: Chrome) -> None:
         assert 'sticky sessions' in text(browser, '#login-error')
 
 
+async def test_keys_neither_stay_behind_the_form_nor_return_after_a_login(browser: Chrome) -> None:
+    async with dashboard(browser, 'a', token=TOKEN) as ((node,), proxy):
+        await node.execute('put', {'key': 'colour', 'value': 'crimson'})
+        await until(lambda: text(browser, '#login'))
+        await log_in(browser)
+        await until(lambda: 'crimson' in text(browser, '#keys'))
+        proxy.fault = without('Cookie')
+        await until(lambda: text(browser, '#login'))
+        assert 'crimson' not in await evaluate(browser, 'document.body.textContent')
+        await node.execute('put', {'key': 'colour', 'value': 'indigo'})
+        proxy.fault = None
+        await log_in(browser)
+        await until(lambda: 'indigo' in text(browser, '#keys'))
+
+
 async def test_failed_logout_is_reported_and_can_be_repeated(browser: Chrome) -> None:
     async with dashboard(browser, 'a', token=TOKEN) as (_, proxy):
         await until(lambda: text(browser, '#login'))

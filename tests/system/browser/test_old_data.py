@@ -1,5 +1,6 @@
 """The dashboard never shows old data as current."""
 
+import asyncio
 import json
 import re
 
@@ -98,3 +99,22 @@ async def test_lock_is_listed_only_in_the_table_of_locks(browser: Chrome) -> Non
         await node.execute('acquire', {'name': 'printer', 'owner': 'me', 'ttl': 600})
         await until(lambda: 'printer' in text(browser, '#locks'))
         assert 'printer' not in text(browser, '#application-rows')
+
+
+async def test_newest_event_is_visible_when_the_page_opens(browser: Chrome) -> None:
+    async def add_events(request: web.Request, handler: Handler) -> web.StreamResponse:
+        response = await handler(request)
+        if request.path != '/page/state':
+            return response
+        assert isinstance(response, web.Response)
+        body = json.loads(response.text or '')
+        event = {'time': 0, 'text': 'b is responding again.', 'is_bad': False, 'is_earlier': False}
+        body['result']['events'] = [event] * 40
+        return web.json_response(body)
+
+    async with dashboard(browser, 'a') as (_, proxy):
+        proxy.fault = add_events
+        await asyncio.to_thread(browser.refresh)
+        await until(lambda: 'responding again' in text(browser, '#events'))
+        rest = 'all("#events").map((it) => it.scrollHeight - it.scrollTop - it.clientHeight)[0]'
+        assert await evaluate(browser, rest) <= 1

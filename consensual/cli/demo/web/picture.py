@@ -1,5 +1,6 @@
 """The state of the nodes and the network, as the page of `demo --web` draws it."""
 
+from collections.abc import Iterable
 from typing import Any
 
 from msgspec import Struct
@@ -11,6 +12,9 @@ from consensual.raft.records import Command, NoOp, OpenSession, payload_count, s
 
 ENTRIES_SHOWN = 40
 """Number of entries from the end of each node's log that are sent to the page."""
+
+COMMANDS_SHOWN = 8
+"""Number of the latest commands of a state that the page shows in full."""
 
 
 class ShownEntry(Struct, frozen=True, array_like=True, gc=False):
@@ -39,11 +43,26 @@ def picture(controls: Controls) -> dict[str, Any]:
         'loss': cluster.network.loss,
         'has_room': len(cluster.nodes) < NODE_LIMIT,  # whether a new node can be created
         'stable': latest is None or latest.stable,
+        'states': _describe_states(cluster.nodes.values()),
         'nodes': [
             _node_picture(toy, latest) | {'is_cut_off': name in cluster.network.isolated}
             for name, toy in cluster.nodes.items()
         ],
     }
+
+
+def _describe_states(nodes: Iterable[ToyNode]) -> list[str]:
+    """Return a line for each different state of the running members, with its latest commands."""
+    names_by_state: dict[tuple[str, ...], list[str]] = {}
+    for toy in nodes:
+        if toy.status is not None and toy.status.role != 'detached':
+            names_by_state.setdefault(tuple(toy.journal.commands), []).append(toy.name)
+    lines = []
+    for commands, names in names_by_state.items():
+        shown = ['…'] * (len(commands) > COMMANDS_SHOWN) + [*map(repr, commands[-COMMANDS_SHOWN:])]
+        subject = 'Equal states on' if len(names) > 1 else 'State of'
+        lines.append(f'{subject} {", ".join(names)}: {", ".join(shown) or "empty"}')
+    return lines
 
 
 def _node_picture(toy: ToyNode, latest: NodeStatus | None) -> dict[str, Any]:

@@ -1,13 +1,6 @@
 // DOM helpers. Text is never interpreted as HTML.
 
-import { setText } from './words.js';
-
-export function add(name, parent, className = '') {
-  const element = document.createElement(name);
-  element.className = className;
-  parent.append(element);
-  return element;
-}
+import { add, setText } from './words.js';
 
 // Matches a quoted value, as Python's `repr` writes it (its end may be cut off), or code in backticks.
 const QUOTED_OR_CODE = /(?:\B|\bb)(['"])(?:\\.|(?!\1)[^\\])*\1?|`([^`]+)`/g;

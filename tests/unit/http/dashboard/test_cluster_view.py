@@ -6,9 +6,10 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
+from yarl import URL
 
-from consensual.http.dashboard.view import IDLE_TIME, INTERVAL, MAX_GAP
-from consensual.raft import MessageKind
+from consensual.http.dashboard.view import IDLE_TIME, INTERVAL, MAX_GAP, SILENCE
+from consensual.raft import MemberReport, MessageKind, Problem
 from tests.support.cluster import NodeCluster, cut, urls_of
 from tests.support.waiting import until
 from tests.unit.http.dashboard.dashboard_page import Page
@@ -171,6 +172,29 @@ async def test_busy_member_that_misses_one_report_is_not_silent() -> None:
         for _ in range(50):
             assert page.read()['problems'] == []
             await asyncio.sleep(0.1)
+
+
+@pytest.mark.needs_virtual_time
+async def test_poll_that_spans_a_freeze_blames_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def time_out_once() -> dict[URL, MemberReport]:
+        monkeypatch.undo()
+        await asyncio.sleep(2 * SILENCE)
+        return dict.fromkeys(cluster['b'].status.voters, MemberReport(error='timed out'))
+
+    async with viewed() as (cluster, page):
+        events = page.events()
+        monkeypatch.setattr(
+            type(cluster['b'].operations), 'report_members', lambda _: time_out_once()
+        )
+        await asyncio.sleep(IDLE_TIME - INTERVAL)
+        assert page.events() == events
+
+
+async def test_problems_with_one_cause_are_one_message() -> None:
+    async with viewed() as (cluster, page):
+        for name in 'ac':
+            cluster[name].add_check(lambda name=name: [Problem('rain', f'{name} is wet.', 'Wait.')])
+        assert await page.until_problems(1) == ['a is wet. c is wet. Wait.']
 
 
 async def test_plots_show_the_commands_per_second() -> None:

@@ -1,8 +1,9 @@
 // The header, the buttons for all of the cluster, the sliders, and the events.
 
-import { isScrolledToEnd } from './words.js';
+import { add, clean, isScrolledToEnd, setText } from './words.js';
 
 const EVENTS_KEPT = 120;
+const TEXT_LIMIT = 24; // characters of a command, as in controls.py
 const PAUSE = 120; // milliseconds without movement of a slider before its value is sent
 
 const byId = (id) => document.getElementById(id);
@@ -19,10 +20,14 @@ export class Controls {
       event.preventDefault();
       this.enqueue();
     });
-    // The second half of a double click finds the field empty, and would enqueue a default command.
-    byId('do-enqueue').addEventListener('click', (event) => {
-      if (event.detail > 1 && this.wasTyped) event.preventDefault();
-    });
+    // The second half of a double click would repeat or undo the first. Only default commands may be sent that fast.
+    const ignoreRepeat = (event) => {
+      if (event.detail < 2 || (event.target.id === 'do-enqueue' && !this.wasTyped)) return;
+      event.preventDefault();
+      event.stopPropagation();
+    };
+    document.addEventListener('click', ignoreRepeat, { capture: true });
+    byId('command').addEventListener('input', () => this.checkLength());
     byId('cut-leader').addEventListener('click', () => {
       order({ do: 'cut', node: this.picture.leader });
     });
@@ -38,6 +43,12 @@ export class Controls {
     field.value = ''; // at once, because the user may be typing the next command before the response
     const isAccepted = await this.order({ do: 'enqueue', text, node: byId('through').value });
     if (!isAccepted && field.value === '') field.value = text;
+  }
+
+  checkLength() {
+    const excess = [...byId('command').value.trim()].length - TEXT_LIMIT;
+    byId('excess').textContent = excess > 0 ? `(${excess} too many)` : '';
+    byId('command').setCustomValidity(excess > 0 ? `A command can be up to ${TEXT_LIMIT} characters long.` : '');
   }
 
   tune() {
@@ -71,6 +82,7 @@ export class Controls {
     byId('heal').disabled = !picture.nodes.some((node) => node.is_cut_off);
     byId('attach').disabled = !picture.has_room;
     this.drawChoice(picture.nodes);
+    setText(byId('states'), picture.states.map(clean).join('\n'));
     if (this.timer === null) {
       byId('latency').value = Math.round(picture.latency * 1000);
       byId('loss').value = Math.round(picture.loss * 100);
@@ -87,14 +99,9 @@ export class Controls {
   // seconds: since the start of the demo; null for events of this page only.
   tell(seconds, text, isBad) {
     const atEnd = isScrolledToEnd(this.events);
-    const item = document.createElement('li');
-    const time = document.createElement('time');
-    const words = document.createElement('span');
-    time.textContent = seconds === null ? '' : seconds.toFixed(1);
-    words.textContent = text;
-    item.className = isBad ? 'bad' : '';
-    item.append(time, words);
-    this.events.append(item);
+    const item = add('li', this.events, isBad ? 'bad' : '');
+    add('time', item).textContent = seconds === null ? '' : seconds.toFixed(1);
+    add('span', item).textContent = text;
     while (this.events.childElementCount > EVENTS_KEPT) this.events.firstElementChild.remove();
     if (atEnd) this.events.scrollTop = this.events.scrollHeight;
   }

@@ -1,6 +1,6 @@
 // A row for each node: its name and state, its buttons, and the end of its log.
 
-import { clean, roleOf, setText, termClass } from './words.js';
+import { add, clean, roleOf, setText, termClass } from './words.js';
 
 const CELL = 33; // pixels from one cell to the next
 const CELL_LETTERS = 4; // letters that fit into a cell
@@ -50,15 +50,15 @@ class Row {
     this.node = null;
     this.element = document.createElement('li');
     this.element.id = `node-${name}`;
-    this.badge = add(add(this.element, 'div', 'who'), 'span', 'badge');
+    this.badge = add('span', add('div', this.element, 'who'), 'badge');
     this.badge.textContent = name;
-    this.what = add(this.badge.parentElement, 'span', 'what');
-    this.numbers = add(this.badge.parentElement, 'span', 'numbers');
-    const buttons = add(this.element, 'div', 'buttons');
+    this.what = add('span', this.badge.parentElement, 'what');
+    this.numbers = add('span', this.badge.parentElement, 'numbers');
+    const buttons = add('div', this.element, 'buttons');
     this.cut = this.button(buttons, () => order({ do: this.node.is_cut_off ? 'heal' : 'cut', node: name }));
     this.kill = this.button(buttons, () => order({ do: this.isDown() ? 'restart' : 'kill', node: name }));
     this.detach = this.button(buttons, () => order({ do: this.isMember() ? 'detach' : 'attach', node: name }));
-    this.log = add(this.element, 'div', 'log');
+    this.log = add('div', this.element, 'log');
     this.log.setAttribute('role', 'img');
   }
 
@@ -71,7 +71,7 @@ class Row {
   }
 
   button(parent, action) {
-    const button = add(parent, 'button', '');
+    const button = add('button', parent);
     button.type = 'button';
     button.addEventListener('click', action);
     return button;
@@ -94,7 +94,7 @@ class Row {
   drawLog(node, first, room) {
     const entries = new Map(node.log.map((entry) => [entry[0], entry]));
     while (this.log.childElementCount > room) this.log.lastElementChild.remove();
-    while (this.log.childElementCount < room) add(this.log, 'span', 'cell none');
+    while (this.log.childElementCount < room) add('span', this.log, 'cell none');
     [...this.log.children].forEach((cell, position) => {
       drawCell(cell, entries.get(first + position), node.commit_index);
     });
@@ -138,13 +138,6 @@ function shorten(text) {
     if (width < CELL_LETTERS) start += segment;
   }
   return text;
-}
-
-function add(parent, name, className) {
-  const element = document.createElement(name);
-  element.className = className;
-  parent.append(element);
-  return element;
 }
 
 function label(button, text, name) {
