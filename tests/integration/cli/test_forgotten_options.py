@@ -50,3 +50,16 @@ async def test_attach_without_the_state_machine_names_that_option(options, tmp_p
         assert await node.has_printed('serving')
         assert await consensual('attach', new, *options, '--node', url) == 1
     assert "the members' --state-machine and --changes" in capsys.readouterr().err
+
+
+async def test_store_that_restarts_as_a_queue_names_the_state_machine(tmp_path):
+    url = free_url()
+    words = 'serve', '--url', url, '--data-dir', tmp_path, '--solo'
+    async with killed_at_the_end(node := Program([sys.executable, '-m', 'consensual', *words])):
+        await node.start()
+        assert await consensual('status', '--wait', 1, '--node', url) == 0
+        assert await consensual('kv', 'del', 'a', '--node', url) == 0
+        await node.kill()
+        await node.start('--state-machine', 'consensual.collections:Queue')
+        assert await node.ended() == 1
+    assert '--state-machine (now consensual.collections:Queue)' in node.log[-1]

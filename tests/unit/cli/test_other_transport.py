@@ -85,6 +85,13 @@ async def test_scheme_that_no_member_has_is_refused(change: str, capsys: Output)
     assert 'such as bus://a' in capsys.readouterr().err
 
 
+async def test_host_and_port_name_a_member_but_no_path_is_guessed(capsys: Output) -> None:
+    async with cluster_with_a_port([f'ws://127.0.0.1:{it}/api' for it in (1, 2, 3)]) as cluster:
+        assert await consensual('detach', '127.0.0.1:3', '--node', cluster.port) == 0
+        assert await consensual('attach', '127.0.0.1:4', '--node', cluster.port) == 2
+    assert capsys.readouterr().out == 'detached ws://127.0.0.1:3/api\n'
+
+
 async def test_name_in_place_of_a_url_is_told_where_the_urls_are(capsys: Output) -> None:
     async with cluster_with_a_port(URLS) as cluster:
         assert await consensual('transfer', 'b', '--node', cluster.port) == 2

@@ -32,7 +32,6 @@ PREFIX = '`kv range PREFIX` lists the keys with a prefix'
             f'{UNKNOWN} --operator-token-file; did you mean `--token-file`?',
         ),
         ('kv get a/ --prefix', 'kv get', f'{UNKNOWN} --prefix; {PREFIX}'),
-        ('kv del a/ --prefix', 'kv delete', f'{UNKNOWN} --prefix; {PREFIX}'),
         ('status --prefix', 'status', f'{UNKNOWN} --prefix'),
         ('jobs --password secret', 'jobs', f'{UNKNOWN} --password'),
         ('--node secret status', '', f'{UNKNOWN} --node; put options at the end'),

@@ -23,7 +23,7 @@ PROBLEMS = [
         'text': 'a has stopped: the disk\x1b is full.',
         'advice': 'Free some space.',
     },
-    {'kind': 'peers', 'text': 'c is not a voter.', 'advice': ADVICE},
+    {'kind': 'waiting', 'text': 'c is waiting.', 'advice': ADVICE},
 ]
 
 
@@ -57,8 +57,7 @@ async def test_status_wraps_its_advice_and_gives_it_once(terminal: Any, capsys: 
     assert capsys.readouterr().out.splitlines()[3:] == [
         '  is waiting: see below',
         '',
-        'problem: a is waiting: b is silent.',
-        'problem: c is not a voter.',
+        'problem: a is waiting: b is silent. c is waiting.',
         '  Check the log of that node first, and then run',
         '  `consensual detach --reset` on it.',
         '',
@@ -97,11 +96,10 @@ async def test_status_prints_whole_lines_to_a_pipe(
     monkeypatch.setenv('COLUMNS', '40')
     await print_status(obstacles=['b is silent'])
     _, _, row, *problems = capsys.readouterr().out.splitlines()
-    assert row.endswith('0  is waiting: b is silent')
+    assert row.endswith('0  is waiting: see below')
     assert problems == [
-        f'problem: a is waiting: b is silent. {ADVICE}',
+        f'problem: a is waiting: b is silent. c is waiting. {ADVICE}',
         r'problem: a has stopped: the disk\x1b is full. Free some space.',
-        f'problem: c is not a voter. {ADVICE}',
     ]
 
 

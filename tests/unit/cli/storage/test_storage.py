@@ -194,7 +194,7 @@ async def test_actions_use_the_write_ahead_log_beside_the_target_of_a_link(
 
 
 @pytest.mark.parametrize(
-    ('path', 'reason'), [('.', 'it is a directory'), ('file/node.db', 'there is no file')]
+    ('path', 'reason'), [('.', 'there is no file node.db'), ('file/node.db', 'there is no file')]
 )
 async def test_path_that_cannot_have_a_write_ahead_log_is_refused(
     tmp_path: Path, capsys: Output, monkeypatch: pytest.MonkeyPatch, path: str, reason: str
