@@ -175,7 +175,10 @@ async def test_busy_member_that_misses_one_report_is_not_silent() -> None:
 
 
 @pytest.mark.needs_virtual_time
-async def test_poll_that_spans_a_freeze_blames_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize('pause', [0, 2 * IDLE_TIME], ids=['short', 'ends the polling'])
+async def test_poll_after_a_freeze_blames_nobody(
+    pause: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def time_out_once() -> dict[URL, MemberReport]:
         monkeypatch.undo()
         await asyncio.sleep(2 * SILENCE)
@@ -183,6 +186,8 @@ async def test_poll_that_spans_a_freeze_blames_nobody(monkeypatch: pytest.Monkey
 
     async with viewed() as (cluster, page):
         events = page.events()
+        await asyncio.sleep(pause)
+        page.read()
         monkeypatch.setattr(
             type(cluster['b'].operations), 'report_members', lambda _: time_out_once()
         )
