@@ -90,7 +90,7 @@ async def test_only_what_was_typed_is_enqueued(browser: Chrome) -> None:
         await until_applied(browser, 'once')
         await type_command(browser, 'x' * 25, Keys.ENTER)
         assert await evaluate(browser, 'all("#command:invalid").length') == 1
-        assert text(browser, '#excess') == '(1 too many)'
+        assert text(browser, '#excess') == '25/24'
         await type_command(browser, Keys.BACKSPACE, Keys.ENTER)
         await until_applied(browser, 'x' * 24)
         assert controls.cluster.nodes['S1'].journal.commands == ['once', 'x' * 24]

@@ -46,9 +46,9 @@ export class Controls {
   }
 
   checkLength() {
-    const excess = [...byId('command').value.trim()].length - TEXT_LIMIT;
-    byId('excess').textContent = excess > 0 ? `(${excess} too many)` : '';
-    byId('command').setCustomValidity(excess > 0 ? `A command can be up to ${TEXT_LIMIT} characters long.` : '');
+    const { length } = [...byId('command').value.trim()];
+    byId('excess').textContent = length > TEXT_LIMIT ? `${length}/${TEXT_LIMIT}` : '';
+    byId('command').setCustomValidity(length > TEXT_LIMIT ? `A command can be up to ${TEXT_LIMIT} characters long.` : '');
   }
 
   tune() {
