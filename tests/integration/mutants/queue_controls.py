@@ -187,7 +187,7 @@ QUEUE_CONTROLS = (
         'matching_removal_sweeps_all',
         Edit(
             '../cli/jobs/changes.py',
-            'len(numbers), _change_in_batches(queue, change, numbers)',
+            'len(numbers), _change_by_id(queue, change, numbers)',
             'len(numbers), _sweep(queue, retries=False)',
         ),
         'a removal touches only the jobs that it has counted',
