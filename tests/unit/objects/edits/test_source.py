@@ -159,6 +159,22 @@ def test_start_with_the_same_files_parses_nothing(version):
         assert (totals(simulation), parse.call_count) == ([1], 0)
 
 
+@pytest.mark.parametrize(('action', 'is_refused'), [('pay', True), ('other', False)])
+def test_same_files_may_add_a_processor_but_not_replace_one(version, action, is_refused):
+    shop = version()
+
+    def rewired():
+        machine = shop.Machine()
+        machine.processors[action] = machine.processors['tip']
+        return machine
+
+    with running(shop.Machine, 1) as simulation:
+        node = simulation.leader
+        node.execute('pay').result()
+        deploy(simulation, rewired)
+        assert bool(node.status.failure) == is_refused
+
+
 def test_module_that_appears_is_an_edit(version):
     optional = 'try:\n    from .local import RATE\nexcept ImportError:\n    pass\nRATES = '
     shop = version(('RATES = ', optional))

@@ -55,7 +55,7 @@ def update(tmp_path, caplog):
 
 
 def refused(simulation):
-    return [it for it in simulation if 'zone data has changed' in (it.status.failure or '')]
+    return [it for it in simulation if 'time zone data' in (it.status.failure or '')]
 
 
 def verify(node):

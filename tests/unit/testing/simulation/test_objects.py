@@ -178,7 +178,7 @@ def test_lock_of_a_simulated_cluster_is_part_of_snapshots() -> None:
 def test_only_a_replicated_object_has_a_cluster() -> None:
     with Simulation(lambda: {'add': sum}) as simulation:
         (node,) = simulation.start_cluster(1)
-        with pytest.raises(TypeError, match='only replicated objects have one'):
+        with pytest.raises(TypeError, match='only objects and stores have one'):
             _ = node.cluster
 
 
