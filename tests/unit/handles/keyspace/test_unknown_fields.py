@@ -2,6 +2,7 @@
 
 import gc
 import tracemalloc
+from collections import namedtuple
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from itertools import count
@@ -376,3 +377,63 @@ async def test_random_edits_lose_or_misplace_no_field(client, seed):
             }
         if (expected := await client.transact(edit, tags)) is not None:
             assert (await read_tags(client)).split() == ['aA', *expected]
+
+
+@with_client
+async def test_object_from_an_earlier_read_takes_the_fields_that_the_transaction_has_read(client):
+    raw, lines = client.keyspace('k/'), client.keyspace('k/', Line)
+    await raw.set('a', {'name': 'a', 'tag': 'old'})
+    seen = await lines.get('a')
+    await raw.set('a', {'name': 'a', 'tag': 'new', 'later': 1})
+
+    async def save() -> None:
+        assert await lines.get('a') == seen
+        seen.count = 3
+        await lines.set('a', seen)
+
+    await client.transact(save)
+    assert await raw.get('a') == {'name': 'a', 'count': 3, 'tag': 'new', 'later': 1}
+
+
+class Card(Struct, tag=True):
+    pass
+
+
+class Cash(Struct, tag=True):
+    pass
+
+
+@with_client
+async def test_other_member_of_a_union_inherits_no_field(client):
+    raw, payments = client.keyspace('k/'), client.keyspace('k/', Card | Cash)
+    await raw.set('a', {'type': 'Card', 'fee': 30})
+
+    async def pay_cash() -> None:
+        await payments.get('a')
+        await payments.set('a', Cash())
+
+    await client.transact(pay_cash)
+    assert await raw.get('a') == {'type': 'Cash'}
+
+
+@dataclass
+class Sessions:
+    seconds_left: dict[str, int]
+
+    def __post_init__(self) -> None:
+        self.seconds_left = {name: it for name, it in self.seconds_left.items() if it}
+
+
+@with_client
+async def test_entry_that_a_validator_drops_from_a_dict_is_no_unknown_field(client):
+    raw, sessions = client.keyspace('k/'), client.keyspace('k/', Sessions)
+    await raw.set('a', {'seconds_left': {'ann': 0, 'bob': 5}, 'tag': 'A'})
+    await sessions.set('a', await sessions.get('a'))
+    assert await raw.get('a') == {'seconds_left': {'bob': 5}, 'tag': 'A'}
+
+
+@with_client
+async def test_named_tuple_is_refused_because_a_new_field_would_shift_the_others(client):
+    point = namedtuple('point', 'x y')  # noqa: PYI024
+    with pytest.raises(InvalidParameters, match='use a dataclass'):
+        await client.keyspace('k/', point).set('a', point(1, 2))

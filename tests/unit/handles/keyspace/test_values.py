@@ -8,7 +8,7 @@ from decimal import Decimal
 from enum import Enum
 from math import inf, nan
 from pathlib import Path
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -25,10 +25,6 @@ LOOKS_BINARY = {'base64': b64encode(b'\xff\0').decode()}
 
 class Colour(Enum):
     RED = 'red'
-
-
-class Point(NamedTuple):
-    x: int
 
 
 class Options(TypedDict, total=False):
@@ -82,7 +78,6 @@ def nest(depth: int) -> Any:
         (bool, False),
         (str, ''),
         (float, 1),
-        (Point, Point(1)),
         (Options, {}),
         (Renamed, Renamed('ann')),
         (dict[int, list[Account]], defaultdict(list, {1: [Account(2)]})),
@@ -203,3 +198,18 @@ async def test_pydantic_2_10_is_refused_by_name(client, monkeypatch):
     for call in keys.get('a'), keys.set('b', model()):
         with pytest.raises(RuntimeError, match=r'needs Pydantic 2\.11 or later'):
             await call
+
+
+@pytest.mark.parametrize(
+    ('mistake', 'remedy'),
+    [
+        (lambda client: client.keyspace('k/').get(1), r'str\(key\)'),
+        (lambda client: client.keyspace(int), r"keyspace\('a/', int\)"),
+        (lambda client: client.transact(lambda: None), 'Pass an async function'),
+    ],
+    ids=['number as key', 'no prefix', 'plain function'],
+)
+@with_client
+async def test_common_mistake_names_its_remedy(client, mistake, remedy):
+    with pytest.raises((TypeError, InvalidParameters), match=remedy):
+        await mistake(client)
