@@ -29,7 +29,8 @@ async def list_queues(client: RestClient, options: argparse.Namespace) -> int:
     rows = []
     for queue in await find_queues(client, options):
         summary = await queue.query('consensual_summary')
-        rows.append({'queue': queue.name} | summary['sizes'] | {'paused': summary['is_paused']})
+        is_paused = summary.get('is_paused', False)
+        rows.append({'queue': queue.name} | summary['sizes'] | {'paused': is_paused})
     if options.json:
         for row in rows:
             print_json(row)
