@@ -1,6 +1,6 @@
 """Nodes, clients, files and backups of earlier releases find everything that they know.
 
-`releases.toml` lists it. CONTRIBUTING.md says what to do if one of these tests fails.
+`releases.toml` lists it. docs/internals/releases.md says what to do if one of these tests fails.
 """
 
 from itertools import pairwise

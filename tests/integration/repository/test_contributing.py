@@ -12,9 +12,13 @@ from consensual import __version__
 from tests.integration.mutants.__main__ import ALL
 
 ROOT = Path(__file__).parents[3]
-PAGES = 'CONTRIBUTING.md', '.github/SECURITY.md', '.github/CODE_OF_CONDUCT.md'
-CONTRIBUTING = (ROOT / PAGES[0]).read_text(encoding='utf-8')
-COMMANDS = re.findall(r'^    (\S.*)$', CONTRIBUTING, re.MULTILINE)
+GUIDES = 'CONTRIBUTING.md', 'tests/README.md', 'docs/internals/releases.md'
+PAGES = *GUIDES, '.github/SECURITY.md', '.github/CODE_OF_CONDUCT.md'
+COMMANDS = [
+    command
+    for page in GUIDES
+    for command in re.findall(r'^    (\S.*)$', (ROOT / page).read_text('utf-8'), re.MULTILINE)
+]
 FORMS = sorted((ROOT / '.github' / 'ISSUE_TEMPLATE').glob('[!c]*.yml'))  # all but config.yml
 REQUIREMENTS = [
     path
@@ -37,7 +41,9 @@ def test_links_and_paths_refer_to_existing_files(page: str) -> None:
     text = (ROOT / page).read_text(encoding='utf-8')
     links = re.findall(r'\]\((?!http)([^)#]+)\)', text)
     paths = re.findall(r'`([.\w/-]+/[\w/.-]+|[\w-]+\.(?:py|sh|txt|md|yml))`', text)
-    assert [path for path in (*links, *paths) if not (ROOT / path).exists()] == []
+    folder = (ROOT / page).parent
+    assert [link for link in links if not (folder / link).exists()] == []
+    assert [path for path in paths if not any((at / path).exists() for at in (ROOT, folder))] == []
 
 
 def test_commands_refer_to_existing_files_mutants_and_services() -> None:

@@ -14,6 +14,9 @@ for each peer, with the usual deadline. A reply to a copy completes the call, an
 
 Example: 200 kB need 14 s on the link, and the usual deadline is 1.3 s. The first four attempts
 fail. The fifth begins 5.2 s into the streak, so it may take 15.6 s, and succeeds.
+
+If a link loses large messages for over 5 s, the extended deadline can delay the recovery by 5 s.
+With a sender that allows only a few calls per peer, recovery can take three times the outage.
 """
 
 from math import inf
