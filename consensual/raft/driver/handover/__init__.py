@@ -1,6 +1,6 @@
 """A leader that still sends heartbeats, but cannot serve, hands over (design §4, "Handover").
 
-Three detectors collect evidence, and share one action::
+Three detectors collect evidence, and share one action. They send nothing in a healthy cluster::
 
     unreachable   detects a leader that can send requests, but receives none
     stuck         detects a node whose command handler or disk hangs
