@@ -274,7 +274,8 @@ def test_readme_has_the_published_figures() -> None:
     def latency(system: str, caller: str) -> str:
         return f'{float(rows["1 writer", system, caller]["p50 ms"].split()[0]):.1f} ms'
 
-    shown = next(plot.read_tables((ROOT / 'README.md').read_text(encoding='utf-8')))
+    _, _, speed = (ROOT / 'README.md').read_text(encoding='utf-8').partition('\n## Speed\n')
+    shown = next(plot.read_tables(speed))
     assert [list(row.values())[1:] for row in shown] == [
         [rate('serve', 'Client'), rate('etcd', GRPC)],
         [rate('serve', GRPC), rate('etcd', GRPC)],

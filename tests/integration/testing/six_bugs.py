@@ -180,7 +180,7 @@ def check_calls(calls: Iterable[Call[Any]], schedule: Schedule) -> None:
 
 
 def count_effects(cls: type[Account], pay: AsyncFunction, schedule: Schedule) -> None:
-    """The pattern of the README."""
+    """The pattern of docs/tutorial/replicated-object.md."""
     with Simulation(cls, timeout=0.2) as simulation:
         simulation.start_cluster(3)
         schedule_faults(simulation, schedule)

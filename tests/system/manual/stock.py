@@ -1,4 +1,4 @@
-"""A program like the README's, for the tests of recoveries: `python stock.py DIRECTORY URL PEER…`.
+"""A program like the tutorial's, for tests of recoveries: `python stock.py DIRECTORY URL PEER…`.
 
 Environment variables:
 

@@ -264,9 +264,9 @@ async def test_no_call_waits_for_ever_if_connections_break(
 
 
 @on_hosts
-async def test_program_of_the_quick_start_runs_on_three_hosts(tmp_path: Path) -> None:
+async def test_program_of_the_tutorial_runs_on_three_hosts(tmp_path: Path) -> None:
     """Only its addresses and the token differ."""
-    page = (ROOT / 'docs' / 'index.md').read_text(encoding='utf-8')
+    page = (ROOT / 'docs' / 'tutorial' / 'replicated-object.md').read_text(encoding='utf-8')
     (program,) = (block for block in page.split('```') if '# stock.py' in block)
     program = program.removeprefix('python').replace("data='stock'", "data='stock', token='melon'")
     with namespaces.network_of(3, uses_routes=not namespaces.has_iptables()) as network:
