@@ -2,7 +2,8 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from types import MethodType
+from typing import Any, cast
 from unittest.mock import patch
 
 from consensual.raft.core import membership
@@ -29,7 +30,8 @@ def checking_sleepers() -> Iterator[None]:
     def check_and_run(hook: Hook[Any], *arguments: Any) -> None:
         for method in hook.methods:
             if method in hook.asleep and method(*arguments) is not IDLE:
-                found.add(f'{type(method.__self__).__name__}.{method.__name__}')
+                owner = cast('MethodType', method).__self__
+                found.add(f'{type(owner).__name__}.{method.__name__}')
         run(hook, *arguments)
 
     def check_and_take_effects(raft: Raft, now: float) -> Effects:
