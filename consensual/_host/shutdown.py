@@ -26,19 +26,19 @@ _requests: dict[Future[None], int] = {}
 _installed = ExitStack()
 
 
-@contextmanager
-def handling_shutdown(handler: Callable[[int, object], None]) -> Iterator[None]:
-    """Set the handler of `SHUTDOWN_SIGNALS`, and restore the earlier ones at the end.
+def handle_shutdown(handler: Callable[[int, object], None]) -> Callable[[], None]:
+    """Set the handler of `SHUTDOWN_SIGNALS`. Return a function that restores the earlier ones.
 
     Unlike those of `loop.add_signal_handler`, it also runs on Windows and while a loop is blocked.
     """
     earlier = {number: signal.signal(number, handler) for number in SHUTDOWN_SIGNALS}
-    try:
-        yield
-    finally:
+
+    def restore() -> None:
         for number, previous in earlier.items():
             if signal.getsignal(number) is handler:  # otherwise the host has set a new one
                 signal.signal(number, signal.SIG_DFL if previous is None else previous)
+
+    return restore
 
 
 @contextmanager
@@ -54,7 +54,7 @@ def shutdown_request() -> Iterator[Future[None]]:
     _requests[request] = os.getpid()
     try:
         if _find_own_requests() == [request]:
-            _installed.enter_context(handling_shutdown(_complete_requests))
+            _installed.callback(handle_shutdown(_complete_requests))
         yield request
     finally:
         if _find_own_requests() == [request]:

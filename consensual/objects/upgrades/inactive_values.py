@@ -8,6 +8,7 @@ type together, in loops that run in C. It never changes the state.
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import deepcopy
+from enum import Enum
 from functools import partial
 from inspect import signature
 from itertools import chain, compress, islice, repeat
@@ -252,6 +253,8 @@ class AttributeSearch:
             elif protocol_of_field(form.declared, field.name) <= self._protocol:
                 default = field.make_default(self._rules)
                 blanks = [default, field.convert(default)]
+                if isinstance(default, Enum) and is_model(cls):  # see `use_enum_values`
+                    blanks.append(default.value)
                 rebuild = partial(_rebuild, cls, names, outer)
                 place.fields[key] = _NewField(field.form, self._rules, read, blanks, rebuild)
 

@@ -61,7 +61,7 @@ async def test_only_an_explicit_request_gives_up_a_lost_command(monkeypatch) -> 
         await node.start()
         await until(lambda: reports(node))
         async with served(node) as client:
-            assert '--accept' in (await ask(client, 'POST', '/snapshot')).error
+            assert 'accept_state' in (await ask(client, 'POST', '/snapshot')).error
             assert (await ask(client, 'POST', '/snapshot?accept=true')).result['snapshot_index']
         assert reports(node) == []
 
