@@ -68,6 +68,22 @@ def test_clean_stop_is_compared_although_no_file_has_changed(version, size):
         assert totals(simulation) == [1] * size
 
 
+def test_voter_that_stopped_early_does_not_overtake_the_refusal_of_a_changed_setting(version):
+    shop = version()
+    with running(shop.Shop, 3) as simulation:
+        early, *others = sorted(simulation, key=lambda node: node is simulation.leader)
+        stop(early)
+        call(others[0], 'pay')
+        simulation.run(1)
+        stop(*others)
+        shop.RATE = 5
+        deploy(simulation, shop.Shop)
+        assert totals(simulation) == [REFUSED] * 3
+        shop.RATE = 1
+        deploy(simulation, shop.Shop)
+        assert totals(simulation) == [1] * 3
+
+
 def test_plain_restart_neither_pauses_a_peer_nor_waits_for_a_silent_one(version):
     shop = version(*COUNTS_COPIES)
     with running(shop.Machine, 5) as simulation:
@@ -77,7 +93,7 @@ def test_plain_restart_neither_pauses_a_peer_nor_waits_for_a_silent_one(version)
         stop(node)
         simulation.leader.execute('pay').result()
         node.restart()
-        simulation.run(0.5)  # until the next heartbeat
+        simulation.run(1)  # a heartbeat to catch up, and one to poll
         shop.COPIES.clear()
         started = simulation.now
         node.execute('pay').result()
