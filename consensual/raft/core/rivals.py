@@ -1,4 +1,4 @@
-"""Two rules that keep a single node from serving beside the cluster that it belongs to (design §4).
+"""Two rules that keep a node from serving beside the cluster that it belongs to (design §4).
 
 A single node that has restarted stops if its listed peers belong to another cluster.
 Example: a and b first ran alone, so each has a cluster of its own. Then both are restarted with the
@@ -13,9 +13,13 @@ one of the two restarts.
 A single node refuses calls while another cluster has a majority, and counts an earlier node at its
 address as a member. Example: a loses its data, and calls `solo` as at its first start, while b and
 c are running. The node does not stop, so it serves again once b and c have detached the address.
+
+The same holds for the nodes of a bootstrap, if the other cluster reaches them just afterwards. A
+moment earlier, it would have prevented the bootstrap. A later claim is only reported, because
+another cluster must not be able to stop an established one.
 """
 
-from consensual.raft.core.bootstrap import send_discover
+from consensual.raft.core.bootstrap import CLAIM_ROUNDS, send_discover
 from consensual.raft.core.claims import Claim
 from consensual.raft.core.configuration import Address
 from consensual.raft.core.epochs import TERMS
@@ -72,10 +76,23 @@ def find_split(state: State) -> Claim | None:
 
 
 def is_second_cluster(state: State, claim: Claim) -> bool:
-    """Return whether this node is alone, and does not have the data of the member that is claimed.
+    """Return whether this node is alone or has just bootstrapped, and lacks the claimed data.
 
     A node with that data has left its cluster on purpose, for a recovery. The epoch would not tell
     the two apart, because a program that calls `solo` at each start begins a new one each time.
     """
     is_alone = state.configuration.members == (state.me,)
-    return is_alone and claim.route.receiver_incarnation != state.incarnation
+    is_new = is_alone or _began_just_after_bootstrap(state, claim)
+    return is_new and claim.route.receiver_incarnation != state.incarnation
+
+
+def _began_just_after_bootstrap(state: State, claim: Claim) -> bool:
+    """Return whether this node took part in a bootstrap since its start, just before the claim."""
+    # The rounds end with the bootstrap, so their deadline is that of the last one.
+    latest = state.discovery_deadline + CLAIM_ROUNDS * state.settings.election_timeout
+    if not state.discovery.round or claim.first_at > latest:
+        return False
+    return any(
+        entry.change.founding is not None and state.is_among(entry.configuration.members)
+        for entry in state.configurations
+    )

@@ -149,6 +149,85 @@ async def test_claim_on_an_empty_node_outlasts_an_election():
         assert d.status.cluster_id is None
 
 
+@pytest.mark.parametrize('name', 'de', ids=['the founder', 'its peer'])
+async def test_empty_node_that_restarts_listens_for_its_claimant_again(name):
+    async with NodeCluster('abcde') as cluster:
+        (other,) = {*'de'} - {name}
+        cluster.crash(other)
+        await start_empty(cluster, name, 'de')
+        await asyncio.sleep(2 * ELECTION_TIMEOUT + HEARTBEAT / 2)
+        await restart(cluster, name, 'de')
+        await start_empty(cluster, other, 'de')
+        await asyncio.sleep(LONG)
+        assert [cluster[it].status.cluster_id for it in 'de'] == [None, None]
+
+
+@pytest.mark.parametrize('restarted', ['a', 'b', 'ab'])
+async def test_empty_nodes_that_restart_bootstrap_a_round_later(restarted, caplog):
+    async with NodeCluster('') as cluster:
+        for name in restarted:
+            await start_empty(cluster, name)
+            await asyncio.sleep(HEARTBEAT)
+        for name in 'ab':
+            await (restart if name in restarted else start_empty)(cluster, name, 'ab')
+        assert await cluster['b'].execute('add', 1, timeout=2 * ELECTION_TIMEOUT + HEARTBEAT) == 1
+        assert [it.message for it in caplog.records if it.levelname == 'WARNING'] == []
+
+
+async def bootstrap_unnoticed(cluster, *, seconds):
+    """Let d and e lose their data, and form a cluster that the leader misses for that time."""
+    rule = cluster.network.add(cut, sender='a', receiver='d')
+    other = cluster.network.add(cut, sender='a', receiver='e')
+    for name in 'de':
+        await start_empty(cluster, name, 'de')
+    await cluster['d'].ensure_linearizable()
+    await asyncio.sleep(seconds)
+    cluster.network.remove(rule)
+    cluster.network.remove(other)
+    await asyncio.sleep(LONG)
+
+
+async def test_cluster_that_is_claimed_just_after_its_bootstrap_refuses_calls():
+    async with NodeCluster('abcde') as cluster:
+        await bootstrap_unnoticed(cluster, seconds=ELECTION_TIMEOUT)
+        for name in 'de':
+            with pytest.raises(NotMember, match=r'second cluster.*of a.*a among its peers.*detach'):
+                await cluster[name].execute('add', 1)
+
+        await cluster['a'].operations.detach_nodes(urls_of('de'))
+        await asyncio.sleep(LONG)
+        assert await cluster['e'].execute('add', 1) == 1
+
+
+async def test_founders_of_a_second_cluster_rejoin_as_advised():
+    async with NodeCluster('abcde') as cluster:
+        await cluster['a'].execute('add', 1)
+        await bootstrap_unnoticed(cluster, seconds=0)
+        for name in 'de':
+            await start_empty(cluster, name, 'ade')
+        await asyncio.sleep(LONG)
+        assert [cluster.ledgers[name].entries for name in 'de'] == [[1], [1]]
+
+
+@pytest.mark.parametrize('restarts', [False, True], ids=['claimed later', 'after a restart'])
+async def test_established_cluster_keeps_serving_if_it_is_claimed(restarts):
+    async with NodeCluster('abcde') as cluster:
+        await bootstrap_unnoticed(cluster, seconds=LONG)
+        if restarts:
+            await restart(cluster, 'd', 'de')
+            await asyncio.sleep(LONG)
+        assert await cluster['d'].execute('add', 1) == 1
+        assert 'split' in [problem.kind for problem in cluster['d'].problems()]
+
+
+async def test_node_that_joins_a_new_cluster_keeps_serving_at_a_reused_address():
+    async with NodeCluster('abc') as cluster:
+        await (await start_empty(cluster, 'd', 'd')).execute('add', 1)
+        c = await start_empty(cluster, 'c', 'cd')
+        await asyncio.sleep(LONG)
+        assert await c.execute('add', 2) == 2
+
+
 # Nodes that first ran alone.
 
 
