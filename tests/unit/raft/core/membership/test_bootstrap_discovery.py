@@ -58,6 +58,7 @@ def empty_node(peers: str = 'abc', **options: Any) -> Core:
     """Return the empty node a, which has just asked its peers. `options` are its settings."""
     settings = replace(SETTINGS, peers=tuple(map(address, peers)), **options)
     core = Core('a', Stored(HardState('a1')), settings=settings)
+    core.state.discovery.is_listening = False  # the data only fixes a new node's incarnation
     core.step(DeadlineReached())
     return core
 
