@@ -24,6 +24,10 @@ REFUSALS = {
         r'^(?=.*:upgrade)(?=.*c:restart).*NodeUnreachable.*c did not report its version',
         Pair('lan', 'b:upgrade', '|', 'c:restart'),
     ),
+    'An agreed snapshot needs every voter, and a voter that is restarting does not reply.': (
+        r'a:agree \| c:restart.*SnapshotFailed.*c does not reply',
+        Pair('lan', 'a:agree', '|', 'c:restart'),
+    ),
     'A node that has just started does not know which entries a snapshot may cover.': (
         r'c:restart ; c:snapshot.*SnapshotFailed.*has just started',
         Pair('instant', 'c:restart', ';', 'c:snapshot'),
