@@ -139,7 +139,7 @@ async def test_given_context_offers_http_2_only_with_grpc(has_grpc: bool, tmp_pa
 async def test_members_ask_each_other_for_their_further_ports_over_tls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr('consensual.etcd.grpc.services.TIMEOUT', 60)
+    monkeypatch.setattr('consensual.etcd.grpc.members.TIMEOUT', 60)
     tls, authority, pem = issue(tmp_path)
     further = {free_url('https'): free_url('https') for _ in range(2)}
     a, b = (

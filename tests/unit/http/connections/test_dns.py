@@ -12,7 +12,7 @@ import pytest
 
 from consensual._net.dns import find_addresses
 from consensual.etcd.api import EtcdApi
-from consensual.etcd.grpc.services import Members
+from consensual.etcd.grpc.members import Members
 from consensual.http import Client
 from consensual.http.client.connection import ClientConnection
 from consensual.raft import Node, ReceiverUnavailable, communication

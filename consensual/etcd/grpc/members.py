@@ -1,7 +1,6 @@
-"""The gRPC forms of `MemberList` and `LeaseKeepAlive`, which differ from the JSON API."""
+"""`MemberList` over gRPC. Unlike the JSON API, it lists the separate gRPC port of each member."""
 
-from asyncio import Future, Queue, Task, create_task, ensure_future, gather, shield
-from collections.abc import AsyncIterator
+from asyncio import Task, create_task, gather, shield
 from contextlib import suppress
 from typing import Any
 
@@ -12,8 +11,6 @@ from yarl import URL
 from consensual import raft
 from consensual._net.resolver import Resolver
 from consensual.etcd.api import EtcdApi
-from consensual.etcd.errors import EtcdError
-from consensual.etcd.streams import Send
 from consensual.tls import AnyContext, current_context
 
 TIMEOUT = 1.0
@@ -55,9 +52,8 @@ class Members:
         if self._api.grpc_port is None or not self._api.accepts_peers:
             return fields
         urls = [URL(member['peerURLs'][0]) for member in fields['members']]
-        if (
-            self._requesting is None or self._requesting.done()
-        ):  # concurrent calls share the requests
+        # Concurrent calls share the requests.
+        if self._requesting is None or self._requesting.done():
             self._ports = {url: self._ports.get(url) for url in urls}
             self._requesting = create_task(self._request_ports())
         await shield(self._requesting)
@@ -81,43 +77,3 @@ class Members:
                 if response.status == 200:
                     body = await response.content.read(RESPONSE_LIMIT)
                     self._ports[url] = msgspec.json.decode(body, type=_Version).grpc_port
-
-
-MAX_CONCURRENT_RENEWALS = 64
-"""Number of leases that a stream renews at the same time. If they were renewed one after another,
-some leases of a client that has many would expire."""
-
-
-async def renew_leases(api: EtcdApi, requests: AsyncIterator[Any], send: Send) -> None:
-    """Serve `LeaseKeepAlive`, on which a client renews all its leases; see `Stream`.
-
-    The responses are in the order of the requests.
-    """
-    renewals: Queue[Future[dict[str, Any]] | None] = Queue(
-        MAX_CONCURRENT_RENEWALS
-    )  # None is the end
-    tasks: set[Future[Any]] = set()
-
-    async def read() -> None:
-        try:
-            async for value in requests:
-                renewal = ensure_future(api.calls['/lease/keepalive'](value))
-                tasks.add(renewal)
-                await renewals.put(renewal)
-        except EtcdError:
-            await renewals.put(None)
-            raise
-        await renewals.put(None)
-
-    reading = create_task(read())
-    tasks.add(reading)
-    try:
-        async with api.open_requests.until_closed():
-            while (renewal := await renewals.get()) is not None:
-                await send((await renewal)['result'])
-                tasks.remove(renewal)
-            await reading
-    finally:
-        for task in tasks:
-            task.cancel()
-        await gather(*tasks, return_exceptions=True)
