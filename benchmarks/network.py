@@ -47,7 +47,6 @@ from benchmarks.network_systems import (
     PySyncObjUnbatched,
     Serve,
     ServeEarlier,
-    ServeInline,
     Servers,
 )
 from benchmarks.tables import Figures, Ratio, describe_runs, format_values, print_ratios
@@ -55,7 +54,7 @@ from benchmarks.tables import Figures, Ratio, describe_runs, format_values, prin
 SYSTEMS = {
     system.__name__: system
     for system in (
-        *(Serve, ServeEarlier, ServeInline, Etcd),
+        *(Serve, ServeEarlier, Etcd),
         *(Cluster, PySyncObj, PySyncObjUnbatched, PySyncObjQuick),
     )
 }
@@ -95,7 +94,6 @@ def against_etcd(name: str, row: Row) -> Ratio:
 
 RATIOS = (
     against_etcd('1 writer by `Client`, p50', Row(ONE_WRITER, Serve, CLIENT)),
-    against_etcd('the same with `--inline-writes`', Row(ONE_WRITER, ServeInline, CLIENT)),
     against_etcd('256 writers by `Client`', Row(WRITERS, Serve, CLIENT)),
     against_etcd('1 bulk call by `Client` (etcd: 256 writers)', Row(BULK, Serve, CLIENT)),
     against_etcd('256 linearizable readers by `Client`', Row(READERS, Serve, CLIENT)),
@@ -187,7 +185,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     if options.round_trip:
         options.systems = [name for name in options.systems if issubclass(SYSTEMS[name], Servers)]
         if not options.systems:
-            parser.error('--round-trip needs one of the systems Serve, ServeInline and Etcd')
+            parser.error('--round-trip needs one of the systems Serve and Etcd')
     return options
 
 

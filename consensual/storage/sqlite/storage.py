@@ -1,4 +1,4 @@
-"""A storage in an SQLite file. By default, only a separate thread reads and writes the file.
+"""A storage in an SQLite file. Only a separate thread reads and writes the file.
 
 This module runs that thread and returns its results to the event loop. It contains no Raft logic.
 See `writer` for what the thread does with the file.
@@ -8,14 +8,13 @@ from asyncio import AbstractEventLoop, Future, get_running_loop
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from math import inf
 from os import PathLike, fsdecode
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from shutil import disk_usage
 from threading import Lock, Thread
 from time import monotonic
-from typing import Any
+from typing import Any, Never
 from weakref import WeakKeyDictionary, WeakSet, finalize
 
 from consensual._host.threads import own_threads
@@ -39,12 +38,6 @@ SMALL_ENTRY = 512
 """The event loop blocks on a write (`WAIT_LIMIT`) only if its entry is at most this many bytes.
 
 A larger entry is probably a batch of commands, and then the event loop has other work to do.
-"""
-
-SLOW_WRITE, INLINE_PAUSE = 0.02, 10.0
-"""A small write that takes `SLOW_WRITE` seconds disables inline writes for `INLINE_PAUSE` seconds.
-
-Writes on the writer thread count, too, so a disk that stays slow blocks the loop only once.
 """
 
 CHECK_INTERVAL = 1.0
@@ -119,11 +112,6 @@ class SQLiteStorage:
         running node also has a write-ahead log, `<path>-wal`, which remains if the node is killed.
         The two belong together: copy, move and keep both. If the path is a symbolic link, the log
         is next to its target, as `<target>-wal` (except on Windows).
-    inline_writes: perform small writes on the event loop's thread while the disk is fast. This
-        saves a thread switch, but the benchmarks show no gain, so measure first. A stalled disk
-        blocks the whole event loop until the write ends, so a leader loses its leadership. After
-        one slow write, the storage returns to its own thread until the disk has been fast for 10 s.
-        Has no effect while the event loop has several open storages.
 
     Only one node can have the file open, so stop a node before you replace it. Otherwise the new
     node's first call waits up to 35 s for the file, regardless of that call's timeout.
@@ -139,7 +127,12 @@ class SQLiteStorage:
     Raises `InvalidParameters` for a path that is not a file path, such as ':memory:'.
     """
 
-    def __init__(self, path: str | PathLike[str], *, inline_writes: bool = False) -> None:
+    def __init__(self, path: str | PathLike[str], **removed: Never) -> None:
+        if removed:
+            raise TypeError(
+                f'SQLiteStorage takes only a path, and no longer has inline_writes: remove '
+                f'{", ".join(map(repr, removed))} from the call'
+            )
         text = fsdecode(path)
         if text in ('', ':memory:') or '\0' in text:
             raise InvalidParameters(
@@ -147,7 +140,6 @@ class SQLiteStorage:
                 'or use MemoryStorage to keep the data in memory only'
             )
         self.path = Path(text).absolute()
-        self._inline_writes = inline_writes
         self._writer: _Writer | None = None
         # The last writer that was shut down. It may still have the file open.
         self._previous_writer: _Writer | None = None
@@ -199,7 +191,6 @@ class SQLiteStorage:
         write fails, too, until the storage is closed and loaded again.
 
         While the disk is fast, this call may wait up to 1 ms for one small entry to be written.
-        With `inline_writes`, it waits without a limit.
 
         Raises `StorageFailed` if the storage is not loaded.
         """
@@ -210,8 +201,6 @@ class SQLiteStorage:
             and len(write.entries) == 1
             and payload_size(write.entries[0].payload) <= SMALL_ENTRY
         )
-        if is_small and self._inline_writes and self._writer.can_write_inline():
-            return self._writer.write_inline(write)
         return self._writer.submit(self._writer.database.write, write, may_wait=is_small)
 
     async def stage(self, data: bytes) -> None:
@@ -285,10 +274,7 @@ class _Writer:
         self.database = Database(storage.path)
         self.jobs: Jobs = SimpleQueue()
         self._is_quick = False
-        self._slow_at = -inf  # when the last slow write ended
         self._in_use = self.database.in_use
-        # Job counters. Only the event loop changes `_submitted`, and only the thread `_started`.
-        self._submitted = self._started = 0
         self._writers_of_loop = _open_writers.setdefault(get_running_loop(), WeakSet())
         self._writers_of_loop.add(self)
         self._finalizer = finalize(storage, self.jobs.put, None)
@@ -323,50 +309,15 @@ class _Writer:
         work = partial(call, *arguments)
         job = Job(partial(self._measure, work) if may_wait else work, is_awaited=is_awaited)
         self._is_quick &= not may_wait  # until the thread has measured this job
-        self._submitted += 1
         self.jobs.put(job)
         if is_awaited:
             job.wait()
         return job.future
 
-    def can_write_inline(self) -> bool:
-        """Return whether the event loop may perform a write itself.
-
-        The disk must be fast, and this must be the loop's only open storage. No job may be queued
-        or running, because the write would overtake the job or have to wait for it.
-        """
-        return (
-            # Test this first. The thread takes the lock before it counts a job as started, so the
-            # next test cannot miss a running job.
-            self._started == self._submitted
-            and not self._in_use.locked()
-            and len(self._writers_of_loop) == 1
-            and monotonic() - self._slow_at >= INLINE_PAUSE
-        )
-
-    def write_inline(self, write: Write) -> 'Future[None]':
-        """Carry out a write on this thread; return a future that has its outcome already."""
-        self.database.check_process()
-        future: Future[None] = get_running_loop().create_future()
-        try:
-            with self._in_use:
-                self._measure(partial(self.database.write, write))
-        except StorageError as error:
-            future.set_exception(error)
-        else:
-            future.set_result(None)
-            if self.database.is_checkpoint_due:
-                # Wake the thread, which runs a due checkpoint after each job.
-                self.submit(lambda: None)
-        return future
-
     def _measure(self, work: Callable[[], None]) -> None:
         started = monotonic()
         work()
-        ended = monotonic()
-        self._is_quick = ended - started < WAIT_LIMIT
-        if ended - started >= SLOW_WRITE:
-            self._slow_at = ended
+        self._is_quick = monotonic() - started < WAIT_LIMIT
 
     def _run_jobs(self, previous_thread: Thread | None) -> None:
         """Run jobs until the queue yields None, then close the file.
@@ -378,7 +329,6 @@ class _Writer:
         try:
             while (job := self._next_job()) is not None:
                 with self._in_use:
-                    self._started += 1
                     job.run()
                     del job  # or a large write would stay in memory until the next job
                     self.database.checkpoint_if_due()

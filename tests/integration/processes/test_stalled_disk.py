@@ -44,11 +44,10 @@ async def write_for(seconds: float, client: Client, acknowledged_at: list[float]
         await asyncio.sleep(0.01)
 
 
-@pytest.mark.parametrize('is_inline', [False, True], ids=['thread', 'inline'])
 async def test_cluster_goes_on_while_the_disk_of_its_leader_stalls(
-    tmp_path: Path, library: Path, is_inline: bool
+    tmp_path: Path, library: Path
 ) -> None:
-    """The followers commit without the leader's disk, or replace a leader that is blocked.
+    """The followers commit without the leader's disk.
 
     In the end all nodes are killed, so that only their files count.
     """
@@ -57,7 +56,6 @@ async def test_cluster_goes_on_while_the_disk_of_its_leader_stalls(
             url,
             tmp_path / f'{url.port}',
             environment={'LD_PRELOAD': f'{library}', 'STALL_FILE': f'{tmp_path}/{url.port}.stall'},
-            flags=['--inline-writes'] if is_inline else [],
         )
         for url in free_urls(3)
     ]
@@ -82,4 +80,4 @@ async def test_cluster_goes_on_while_the_disk_of_its_leader_stalls(
     # A version is the store's revision, which begins at 1: each write was applied once, in order.
     assert [each and each['version'] for each in found] == [*range(2, 2 + len(times))]
     assert pause < LONGEST_PAUSE
-    assert is_inline or successor is leader
+    assert successor is leader

@@ -29,7 +29,7 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
         [
             *(sys.executable, '-m', 'benchmarks', 'network'),
             *('--runs', '1', '--seconds', '0.5', '--trials', '1'),
-            *('--systems', 'Serve', 'ServeInline', 'Cluster', '--directory', tmp_path),
+            *('--systems', 'Serve', 'Cluster', '--directory', tmp_path),
         ],
         cwd=ROOT,
         capture_output=True,
@@ -40,7 +40,7 @@ def test_network_benchmark_prints_its_tables(tmp_path: Path) -> None:
     assert result.returncode == 0, result.stderr
     for text in (
         '; one run of 0.5 s.\n',
-        '| 1 writer | `serve --inline-writes` | `Client` | ',
+        '| 1 writer | `serve` | `Client` | ',
         '| 1 bulk call | `serve` | `Client` | ',
         '| 64 transactions, one key | `serve` | `Client` | ',
         '| 256 writers by REST | `serve` | bare HTTP | ',

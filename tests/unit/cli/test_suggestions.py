@@ -6,6 +6,7 @@ from tests.support.http.served_cluster import Output, run
 
 UNKNOWN = 'unrecognized arguments:'
 PUT = '`consensual call QUEUE.put`'
+REMOVED = 'no longer exists, because it gained nothing: remove it'
 PREFIX = '`kv range PREFIX` lists the keys with a prefix'
 
 
@@ -43,6 +44,7 @@ PREFIX = '`kv range PREFIX` lists the keys with a prefix'
         ('jobs --password secret', 'jobs', f'{UNKNOWN} --password'),
         ('--node secret status', '', f'{UNKNOWN} --node; put options at the end'),
         ('kv --text get a', 'kv', f'{UNKNOWN} --text; put options at the end'),
+        ('serve --inline-writes', 'serve', f'--inline-writes {REMOVED}'),
         ('probe now', 'probe', f'{UNKNOWN} now'),
         ('probe \x1b[2J', 'probe', rf'{UNKNOWN} \x1b[2J'),
         ('kv get', 'kv get', 'the following arguments are required: KEY'),

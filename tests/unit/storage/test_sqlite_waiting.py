@@ -8,13 +8,21 @@ from typing import Any
 
 import pytest
 
+from consensual.raft import Write
+from consensual.raft.core.log import Command, Entry
 from consensual.raft.errors import StorageFailed
 from consensual.storage.sqlite import storage as sqlite
 from consensual.storage.sqlite.writer import Database
 from tests.support.sqlite.sqlite_files import loaded, make
-from tests.unit.storage.timed_writes import LONG, write_of
 
 pytestmark = pytest.mark.asyncio
+
+LONG = 60.0
+"""A limit within which any disk is fast."""
+
+
+def write_of(index: int, text: str = '1') -> Write:
+    return Write(index, first_index=index, entries=[Entry(7, 9.0, Command(1, index, 0, 'a', text))])
 
 
 async def test_small_write_to_a_fast_disk_is_durable_when_the_call_returns(
