@@ -7,6 +7,7 @@ import asyncio
 import json
 import subprocess
 import sys
+from datetime import datetime
 from enum import EnumType
 from pathlib import Path
 from shutil import copytree, rmtree
@@ -19,12 +20,14 @@ from msgspec import Struct
 from msgspec.structs import fields, replace
 from yarl import URL
 
-from consensual import BlockingClient
+from consensual import BlockingClient, Cluster, Store
+from consensual.collections import Retry, Schedule
 from consensual.http.client import protocol
 from consensual.machines import KeyValueStore
 from consensual.raft import Node, communication
 from consensual.raft.core.log import Entry, Payload
 from consensual.raft.core.messages import REQUEST_TYPES, MessageKind, Reply
+from consensual.storage.backup import write_backup
 from consensual.testing import TraceRecorder
 from tests.integration.releases.serving import post, serving
 from tests.integration.releases.shop import Colour, Item, Order
@@ -32,12 +35,13 @@ from tests.integration.releases.states import (
     digest_of_backup,
     digest_of_shop,
     digest_of_store,
+    open_jobs,
     open_keyspaces,
     open_shop,
 )
 
-LONG = 1_000_000
-"""Seconds for which a key lives. No test lasts as long."""
+LONG = 900_000_000
+"""Seconds for which a key lives, or a job waits. They may pass while the files are archived."""
 
 
 def write_keys(url: str) -> None:
@@ -95,7 +99,56 @@ async def write_embedded_keyspace(folder: Path) -> None:
                 await cluster.node.take_snapshot()
 
 
-def write_backup(url: str, path: Path) -> None:
+async def write_jobs(cluster: Cluster[Store], name: str) -> None:
+    """Leave a job in each lasting state, an expiring key, and a schedule, all under one name."""
+    items, jobs = cluster.keyspace(f'{name}/', Item), cluster.queue(name, Item)
+
+    async def store(item: Item) -> str:
+        await items.set('expiring', item, ttl=LONG)
+        await jobs.put_on_commit(Item('delayed', Colour.BLUE), delay=LONG, key='ü')
+        return 'stored'
+
+    async def handle(item: Item) -> str:
+        if item.name == 'failed':
+            raise ValueError('rotten')
+        return await cluster.transact(store, item, finish_job=True)
+
+    stop = asyncio.Event()
+    numbers = [await jobs.put(Item(it), keep=1e8) for it in ('done', 'failed')]
+    worker = asyncio.create_task(jobs.work(handle, retry=Retry(attempts=1), stop=stop))
+    for number in numbers:
+        await jobs.wait(number)
+    stop.set()
+    await worker
+    await jobs.put(Item('ready'))
+    await jobs.put(Item('urgent'), priority=-1)
+    await jobs.configure(max_size=3)
+    await jobs.pause()
+
+    async def report(_due: datetime) -> None:
+        has_run.set()
+
+    cron, has_run = cluster.cron(), asyncio.Event()
+    schedule = Schedule(name, '0 9 29 2 *', report, timezone='Europe/Berlin')
+    owner = asyncio.create_task(cron.run(schedule, stop=has_run))
+    while name not in await cron.schedules():  # noqa: ASYNC110 - schedules have no watch
+        await asyncio.sleep(0.01)
+    await cron.trigger(name)
+    await owner
+
+
+async def write_embedded_store(folder: Path) -> None:
+    """Write jobs to the snapshot of a `Cluster`, and others to its log. Back up all of them."""
+    async with open_jobs(folder / 'jobs') as cluster:
+        await write_jobs(cluster, 'snapshot')
+        await cluster.node.take_snapshot()
+        await write_jobs(cluster, 'log')
+    copy = copytree(folder / 'jobs', folder.with_name('jobs'))  # a backup may take a snapshot
+    async with open_jobs(copy) as cluster:
+        write_backup(folder / 'jobs.db', await cluster.node.operations.back_up())
+
+
+def write_backup_of_server(url: str, path: Path) -> None:
     command = [sys.executable, '-m', 'consensual', 'backup', '--node', url, path]
     subprocess.run(command, check=True)
 
@@ -177,9 +230,10 @@ async def main(folder: Path) -> None:
     with serving(folder / 'serve') as url:  # without a snapshot, so that the log is applied again
         write_keys(url)
         write_keyspace(url)
-        write_backup(url, folder / 'backup.db')
+        write_backup_of_server(url, folder / 'backup.db')
     await write_shop(folder / 'shop')
     await write_embedded_keyspace(folder / 'keyspaces')
+    await write_embedded_store(folder)
     await write_trace(folder / 'node.trace')
     write_messages(folder / 'messages.json')
     copy = copytree(folder, folder.with_name('copy'))  # because reading can change the files
