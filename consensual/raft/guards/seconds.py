@@ -1,6 +1,6 @@
 """Checks the arguments that are numbers of seconds, and has the default timeouts."""
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from math import inf
 
 from consensual.raft.errors import InvalidParameters
@@ -14,6 +14,8 @@ VERIFICATION_TIMEOUT = 300.0
 
 A state with a million objects can take a minute. The wait for a silent member ends much earlier.
 """
+
+_TIMES = timedelta, datetime
 
 
 def check_timeout(timeout: float, name: str = 'timeout') -> float:
@@ -31,16 +33,19 @@ def check_timeout(timeout: float, name: str = 'timeout') -> float:
 
 
 def refuse_timedelta(name: str, seconds: object) -> None:
-    """Raise `TypeError` for a `timedelta`, before an operator raises a more obscure one.
+    """Raise `TypeError` for a `timedelta` or `datetime`, before an operator raises an obscure one.
 
     Inside a command, this does nothing: its error is stored, and must be that of earlier releases.
     """
-    if isinstance(seconds, timedelta) and not hasattr(seconds, '__float__'):
+    if isinstance(seconds, _TIMES) and not hasattr(seconds, '__float__'):
         call = current_handler.get()
         if call is None or not call.is_active:
             raise TypeError(ask_for_seconds(name, seconds))
 
 
-def ask_for_seconds(name: str, duration: timedelta) -> str:
-    """Return the message for a `timedelta` where a number is required."""
-    return f'invalid {name} {duration!r}: pass seconds, with .total_seconds()'
+def ask_for_seconds(name: str, value: timedelta | datetime) -> str:
+    """Return the message for a `timedelta` or a `datetime` where a number is required."""
+    if isinstance(value, timedelta):
+        return f'invalid {name} {value!r}: pass seconds, with .total_seconds()'
+    # Subtracting two datetimes of one zone would miss a change to or from daylight saving time.
+    return f'invalid {name} {value}: pass seconds from now, with when.timestamp() - time.time()'

@@ -9,8 +9,9 @@ from datetime import UTC, datetime
 from functools import partial
 
 from consensual import Cluster
+from consensual._host.identity import Host, simulated_host
 from consensual.collections import Cron, Schedule
-from consensual.collections.cron.plans import Host, find_host, simulated_host
+from consensual.collections.cron.plans import find_host
 
 
 async def job(tenant: int, due: datetime) -> None:

@@ -18,7 +18,7 @@ EDITS = {
         '    pass\n\n\nPayload = Milestone | ',
     ),
     'raft/core/replication.py': (
-        r'(?m)^(?=    latest = max\(state.led_until)',
+        r'(?m)^(?=    downtime = measure_downtime)',
         '    program = state.latest_configuration.change.program\n'
         f'    if program is not None and program.release > {RELEASE}:\n'
         '        from consensual.raft.core.log import Milestone\n'
