@@ -3,12 +3,16 @@
 from asyncio import Future, Task, create_task
 from collections.abc import Callable, Coroutine, Iterable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, ParamSpec, TypeVar, cast
 
 from consensual._handles.methods import MethodCaller, target_of
 from consensual._handles.proxy import RemoteObject, caller_of
 from consensual._handles.quota import CallTracker, tracked_calls
+from consensual.raft.calls.waiting import CountReady
 from consensual.raft.interfaces import Lease
+
+P = ParamSpec('P')
+R = TypeVar('R')
 
 
 def end_lease_after(part: object, lease: Lease, report: Coroutine[Any, Any, None]) -> Task[None]:
@@ -32,6 +36,12 @@ def end_lease_after(part: object, lease: Lease, report: Coroutine[Any, Any, None
         # release need not be delayed.
         return create_task(report)
     return caller.backend.leases.end_after(lease, report)
+
+
+def with_count(command: Callable[P, R], count_ready: CountReady) -> Callable[P, R]:
+    """Return a conditional command whose waiting callers learn how many of them can succeed."""
+    target = target_of(command, 'with_count(self.claim, count)')
+    return cast(Callable[P, R], target._replace(count_ready=count_ready))
 
 
 def track_calls(

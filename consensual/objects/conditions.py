@@ -9,10 +9,13 @@ import msgspec
 
 from consensual._introspection import signature_of
 from consensual._parts import MARK
+from consensual.objects.codec.forms import decode, encode, split_object
 from consensual.objects.exceptions import DeclaredExceptions
 
 Bound = Callable[[Any], object]
 """A condition of one part, as a function of the command's decoded arguments."""
+
+_NULL = msgspec.Raw(b'null')
 
 
 class Conditions:
@@ -40,9 +43,9 @@ class Conditions:
         `unless` reads are None, they are left out, so the result equals `when_key`.
         """
         if self._unless_names:
-            arguments = msgspec.json.decode(text)
+            arguments = split_object(text)
             for name in self._unless_names:
-                if arguments.get(name) is not None:
+                if arguments.get(name, _NULL) != _NULL:
                     return _select_arguments(text, self.when_names + self._unless_names)
         return self.when_key(text)
 
@@ -70,8 +73,8 @@ def _select_arguments(text: str, names: tuple[str, ...]) -> str:
     """Return a JSON object with only the named arguments; '' if `names` is empty."""
     if not names:
         return ''
-    arguments = msgspec.json.decode(text)
-    return msgspec.json.encode({it: arguments[it] for it in names if it in arguments}).decode()
+    arguments = split_object(text)  # the others can be large, so they stay JSON
+    return encode({it: decode(arguments[it]) for it in names if it in arguments}).decode()
 
 
 def _parameters_of_condition(when: Any, names: list[str], method: str) -> tuple[str, ...]:

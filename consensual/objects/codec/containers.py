@@ -24,6 +24,7 @@ from consensual.objects.codec.inspection import KEYS
 from consensual.objects.codec.rules import Rules
 from consensual.objects.codec.scalars import Leaf
 from consensual.raft.schema.downgrade import sort_set
+from consensual.raft.schema.tags import DEFAULTS
 
 _STRINGS = frozenset({str})
 
@@ -211,6 +212,8 @@ class Mapping(Collection):
                 state[name] = item if type(item) in verbatim else self.item.write(item, rules)
             except Misfit as error:
                 raise error.at(step_to(key)) from error.__cause__
+        if DEFAULTS in state and rules.purpose.is_item:
+            raise Misfit(f' has the key {DEFAULTS!r}, which is reserved: rename it')
         if len(state) < len(value):
             raise Misfit(f' contains {value!r:.200}, whose keys would be the same in a copy')
         return state
