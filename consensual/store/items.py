@@ -18,7 +18,7 @@ from consensual.objects.codec.annotations import find_form
 from consensual.objects.codec.forms import ENCODING_ERRORS, encode, explain, split_object
 from consensual.objects.codec.plain import find_plain_test
 from consensual.objects.codec.records import Record
-from consensual.objects.codec.rules import CURRENT, ITEM
+from consensual.objects.codec.rules import CURRENT, ITEM, PLAIN_ITEM
 from consensual.objects.codec.unions import Union
 from consensual.objects.methods import Method
 from consensual.raft.commands.built_in import MAX_SECONDS
@@ -103,20 +103,22 @@ class _ItemWriter:
         self._has_marks = bool(unions) or any(each.defaults for each in records)
 
     def pack(self, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> CheckedText | Raw:
-        if self._has_marks and len(arguments) == 1 and self._is_valid(arguments[0]):
+        is_plain = self._has_marks and len(arguments) == 1 and self._is_plain(arguments[0])
+        if is_plain:
             packed = self._untyped.pack(([],), keywords)  # the item is filled in below
         else:
             packed = self._method.pack(arguments, keywords)
         _check_durations(keywords.get('delay', 0), keywords.get('keep', 0))
         if not self._has_marks and _DEFAULTS_KEY not in bytes(packed):
             return packed
+        rules = PLAIN_ITEM if is_plain and not self._form.has_models else ITEM
         try:
-            item = self._form.write(arguments[0] if arguments else keywords[self._name], ITEM)
+            item = self._form.write(arguments[0] if arguments else keywords[self._name], rules)
             return type(packed)(encode(split_object(packed) | {self._name: item}))
         except ENCODING_ERRORS as error:
             raise InvalidParameters(f'invalid {explain(self._name, error)}') from error
 
-    def _is_valid(self, item: object) -> bool:
+    def _is_plain(self, item: object) -> bool:
         """Return True if an item needs no trial encoding to show that it can be read back."""
         with suppress(AttributeError, RecursionError):
             return not self._form.runs_user_code and find_plain_test(self._form)(item)

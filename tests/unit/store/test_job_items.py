@@ -2,8 +2,10 @@
 
 import asyncio
 from dataclasses import field, make_dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
 from math import inf
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, TypedDict
 from uuid import UUID, uuid4
 
 import pytest
@@ -37,6 +39,16 @@ Letter = record('Letter')
 Sms = make_dataclass('Sms', [('number', int)])
 Batch = make_dataclass('Batch', [('mails', list[English])])
 OldBatch = make_dataclass('Batch', [('mails', list[Mail])])
+WithData = record(data=(dict[str, int] | None, None))
+Rich = record(
+    price=(float, 0.0),
+    total=(Decimal, Decimal(0)),
+    due=(datetime | None, None),
+    blob=(bytes, b''),
+    pair=(tuple[int, str], (1, 'a')),
+    row=(Row, Row('a')),
+)
+WithUnion = record(inner=(Mail | Sms | None, None))
 WAITS = object()
 
 
@@ -95,6 +107,9 @@ async def test_argument_of_a_model_counts_as_set_even_if_it_equals_the_default(c
     ('type_', 'item', 'words'),
     [
         (Any, {'a': [{'$defaults': []}]}, 'reserved'),
+        (WithData, WithData('a', {'$defaults': 1}), 'reserved'),
+        (TypedDict('Odd', {'$defaults': int}), {'$defaults': 1}, 'reserved'),
+        (English, English('\ud800'), 'invalid item'),
         (Mail | Letter, Mail('a'), 'same required fields'),
         (Mail | make_dataclass('Mail', [('number', int)]), Mail('a'), 'different names'),
         (Mail, Sms(1), 'Mail'),
@@ -120,6 +135,29 @@ async def test_stored_job_lists_its_defaults_and_names_its_member(client) -> Non
     page = await client.query('@queue.list_jobs', {'queue': 'mails'})
     stored = {'$type': 'Mail', 'to': 'a', 'lang': 'en', '$defaults': ['lang']}
     assert page['jobs'][0]['item'] == stored
+
+
+@pytest.mark.parametrize(
+    ('type_', 'item'),
+    [
+        (Rich, Rich('a')),
+        (Rich, Rich('a', -0.0, Decimal('0.0'), datetime(2030, 1, 1, tzinfo=UTC), b'1', (2, 'a'))),
+        (Batch, Batch([English('a'), English('b', 'fr')])),
+        (dict[int, English | None], {1: English('a'), 2: None}),
+        (Unlimited, Unlimited('a', None)),
+        (WithData, WithData('a', {'b': 1})),
+        (WithUnion, WithUnion('a', Mail('b'))),
+    ],
+)
+@on_store()
+async def test_fast_path_stores_an_item_as_the_general_one_does(client, type_, item) -> None:
+    queue = client.queue('mails', type_)
+    await queue.put(item, delay=0)
+    await queue.put(item=item)  # only a positional item takes the fast path
+    page = await client.query('@queue.list_jobs', {'queue': 'mails'})
+    fast, general = (repr(job['item']) for job in page['jobs'])
+    assert fast == general
+    assert await collect(queue) == [item, item]
 
 
 @on_store()
