@@ -17,6 +17,7 @@ from consensual import (
     Node,
     NoLeader,
     OutcomeUnknown,
+    Store,
     prepare,
     retry_temporary,
     with_timeout,
@@ -178,6 +179,7 @@ def trial_of_a_body(make_block, error):
 
 
 KEYS = 'a watch of keys'
+NAMED = "`put` of a store's queue"
 ROWS = {
     'a command': [
         Trial(lambda _, world: world.counter.add(1), OutcomeUnknown, starts=(AT_THE_START,)),
@@ -215,7 +217,11 @@ ROWS = {
         ),
         Trial(lambda handle, _: within(5, anext(watch_keys(handle))), TimeoutError),
     ],
-    '`Queue.put`, and other commands with a condition': [
+    NAMED: [
+        Trial(lambda it, _: it.queue('a').put(1), NoLeader, SOON_AFTER_TIMEOUT, starts=(DURING,)),
+        Trial(lambda it, _: with_timeout(it.queue('a').put, 300)(1), starts=(DURING,)),
+    ],
+    "a part's `put`, and other commands with a condition": [
         Trial(lambda _, world: world.queue.put(1), starts=(DURING,)),
         Trial(put_as_the_outage_begins, OutcomeUnknown, (4.8, 6), starts=(BEFORE,)),
         Trial(
@@ -300,10 +306,14 @@ def run_trials(machine, trials, caller, fault):
             world = process.object(World)
         else:
             process, world = follower, follower.machine
-            handle = follower.cluster if machine is World else follower.node
+            handle = follower.node if machine is KeyValueStore else follower.cluster
         # A client connects and opens its session with the first command.
-        is_store = machine is KeyValueStore
-        first = handle.execute('delete', {'key': 'a'}) if is_store else world.counter.add(0)
+        if machine is Store:
+            first = handle.queue('a').resume()
+        elif machine is KeyValueStore:
+            first = handle.execute('delete', {'key': 'a'})
+        else:
+            first = world.counter.add(0)
         process.call(first).result()
         began_at = simulation.now - BEFORE
         calls, ended_at = [], {}
@@ -371,5 +381,5 @@ def test_row_names_the_errors_of_its_trials(row: str) -> None:
 )
 @pytest.mark.parametrize('row', ROWS)
 def test_calls_wait_or_raise_as_their_row_says(row: str, caller: str, fault: str) -> None:
-    machine = KeyValueStore if row == KEYS else World
+    machine = {KEYS: KeyValueStore, NAMED: Store}.get(row, World)
     assert run_trials(machine, ROWS[row], caller, fault) == []

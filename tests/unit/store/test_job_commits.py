@@ -9,7 +9,14 @@ from functools import partial
 import pytest
 
 from consensual import InvalidParameters, LeaseLost, LockLost, Overloaded, ProcessorFailed, TooLarge
-from consensual.collections import FailJob, QueueSizes, Retry, Schedule
+from consensual.collections import (
+    FailJob,
+    PostponeJob,
+    QueueSizes,
+    Retry,
+    Schedule,
+    current_delivery,
+)
 from tests.unit.store.simulated import collect, on_store, run, simulate, working
 
 EMPTY = QueueSizes(0, 0, 0, 0)
@@ -316,6 +323,81 @@ async def test_handler_that_goes_on_after_its_commit_holds_up_no_other_job(clien
             assert (job.item, job.attempt) == ('b', 1)
         await jobs.wait(3)
     assert await counts(client) == {'a': 1, 'c': 1}
+
+
+@on_store()
+async def test_job_does_not_starve_behind_handlers_that_go_on_after_their_commits(client) -> None:
+    """After five postponements, a job that is taken ahead and returned loses its place."""
+    postponements, finished = [], []
+
+    async def handle(key):
+        if key == 'late' and len(postponements) < 5:
+            postponements.append(key)
+            raise PostponeJob(0.1)
+        finished.append(await client.transact(count, client, key, finish_job=True))
+        await asyncio.sleep(0.2)
+
+    jobs = client.queue('jobs', str)
+    await jobs.configure(max_size=4)
+    await jobs.put('late')
+    async with working(jobs, handle):
+        while len(postponements) < 5:  # noqa: ASYNC110 - in virtual time
+            await asyncio.sleep(0.01)
+        for number in range(15):
+            await jobs.put(str(number))
+    assert 'late' in finished[:10]
+
+
+def test_worker_takes_jobs_ahead_again_after_a_slow_handler() -> None:
+    async def main(client):
+        async def handle(key):
+            await client.transact(count, client, key, finish_job=True)
+            if key == '3':
+                await asyncio.sleep(1)
+
+        jobs = client.queue('jobs', str)
+        ids = await jobs.put_many(list(map(str, range(40))))
+        before = node.status.applied_index
+        async with working(jobs, handle):
+            await jobs.wait(ids[-1])
+            return node.status.applied_index - before
+
+    with simulate() as simulation:
+        [node] = simulation.start_cluster(1)
+        assert run(simulation, main) < 52
+
+
+def test_simulation_reports_an_error_after_the_finish() -> None:
+    error = KeyError('typo')
+
+    async def main(client):
+        async def handle(key):
+            await client.transact(count, client, key, finish_job=True)
+            raise error
+
+        await client.queue('jobs').put('n')
+        await by_work(client.queue('jobs'), handle)
+
+    with simulate(is_watched=True) as simulation:
+        simulation.start_cluster(1)
+        run(simulation, main)
+        assert simulation.handler_errors == [error]
+
+
+@pytest.mark.parametrize('consume', [by_work, by_take])
+@on_store()
+async def test_handler_finds_its_delivery_only_during_its_job(client, consume) -> None:
+    seen = []
+
+    async def handle(_):
+        seen.append(current_delivery())
+
+    jobs = client.queue('jobs', str)
+    job = await jobs.put('n')
+    await consume(jobs, handle)
+    assert [(it.id, it.item, it.attempt) for it in seen] == [(job, 'n', 1)]
+    with pytest.raises(RuntimeError, match=r'work\(\), or a block of take'):
+        current_delivery()
 
 
 @pytest.mark.parametrize('obstacle', ['one attempt', 'pause'])

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from consensual import NotInUse, Store
+from consensual import NotInUse, Overloaded, Store
 from consensual.collections import FailJob, Schedule
 from consensual.machines import KeyValueStore
 from consensual.raft.errors import ProgramOutdated
@@ -123,3 +123,26 @@ def test_store_with_many_jobs_prefers_a_fork_to_a_pause(queues, size, is_copied)
         [node] = simulation.start_cluster(1)
         run(simulation, main)
         assert node.machine.consensual_hooks.prefers_copy() is is_copied
+
+
+def test_first_schedule_leaves_a_restored_node_equal_to_the_others() -> None:
+    """A full quota also touches the queue of the runs, which snapshots omit until it is used."""
+
+    async def fill_the_quota(client):
+        mails = client.queue('mails', str)
+        with pytest.raises(Overloaded):  # noqa: PT012
+            for _ in range(100):
+                await mails.put('x' * 10_000)
+        await client.queue('alerts').put('the reserve admits this job')
+        await collect(mails)
+
+    with simulate(quota=50_000) as simulation:
+        first, second = simulation.start_cluster(2)
+        simulation.run(2)
+        run(simulation, fill_the_quota)
+        second.take_snapshot().result()
+        second.restart()
+        simulation.client(main=lambda it: it.cron().run(Schedule('report', '@yearly', print)))
+        simulation.run(10)
+        assert run(simulation, lambda it: it.cron().schedules())
+        assert not first.call(first.node.verify()).result().differing

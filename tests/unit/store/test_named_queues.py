@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 from contextvars import copy_context
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -396,3 +397,50 @@ def test_queues_have_gained_nothing_since_the_store_began(part) -> None:
     """`Jobs` neither narrows envelopes nor converts its queues, which an addition needs."""
     shape = MethodMachine(part()).shape
     assert [it for it in decode(shape).additions if it.protocol > 11] == []
+
+
+@pytest.mark.parametrize(
+    ('call', 'text'),
+    [
+        (lambda it: it.put(1, delay=datetime(2030, 1, 1, tzinfo=UTC)), r'timestamp\(\) - time'),
+        (lambda it: it.put(1, delay=1.9e9), r'invalid delay.*subtract time\.time'),
+        (lambda it: it.put(1, keep=-1), 'invalid keep -1'),
+        (lambda it: it.put_many([1], keep=1e9), 'invalid keep'),
+    ],
+)
+@on_store()
+async def test_bad_duration_is_the_mistake_of_the_caller(client, call, text) -> None:
+    with pytest.raises(InvalidParameters, match=text):
+        await call(client.queue('mails'))
+    assert await client.queue('mails').put(1, delay=1e9, keep=1e8) == 1
+
+
+@on_store()
+async def test_type_in_quotes_is_refused(client) -> None:
+    with pytest.raises(TypeError, match='without quotes'):
+        client.queue('mails', 'Mail')
+
+
+def test_cancelled_take_leaves_the_job_to_the_next_caller() -> None:
+    """Each round cancels at another moment around the wake-up, on a node with a busy loop."""
+
+    async def take(queue):
+        async with queue.take() as item:
+            return item
+
+    with simulate() as simulation:
+        [node] = simulation.start_cluster(1)
+        leaver, stayer, producer = (simulation.client() for _ in range(3))
+        node.slow_down(0.005)
+        for number in range(22, 42):
+            name = f'queue{number}'
+            leaving = leaver.call(take(leaver.queue(name)))
+            simulation.run(0.5)
+            staying = stayer.call(take(stayer.queue(name)))
+            simulation.run(0.5)
+            producer.call(producer.queue(name).put('job'))
+            simulation.run(number * 0.001)
+            leaving.cancel()
+            simulation.run_until(lambda: staying.is_done, 3)  # noqa: B023
+            assert producer.call(producer.queue(name).sizes()).result().ready == 0, number
+            staying.cancel()

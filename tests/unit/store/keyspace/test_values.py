@@ -147,7 +147,10 @@ async def test_record_needs_neither_fields_nor_equality(client):
         (Any, nan, 'would be read back as None'),
         (Any, '\ud800', 'surrogates'),
         (Any, nest(200), 'nested too deeply'),
-        (Path, Path('a'), 'has no JSON form'),
+        (Path, Path('a'), 'has no JSON form.*register_type: store a str'),
+        (Path, 'a', 'has no JSON form.*register_type: store a str'),
+        (float, inf, 'value is inf, which JSON lacks'),
+        (dict[str, list[float]], {'a': [1, nan]}, r'value\.a\.1 is nan, which JSON lacks'),
         (Limit, Limit(inf), 'value.limit is inf'),
         (Rich, Rich(IN_BERLIN), 'value.at would lose its time zone'),
         (Rich, Rich(extras={'on': date.min}), 'value.extras.on is'),
@@ -184,6 +187,53 @@ async def test_set_refuses_a_value_that_would_change(client, type_, value, text)
 async def test_set_refuses_one_such_value_among_many(client, type_, good, bad, text):
     with pytest.raises(InvalidParameters, match=text):
         await client.keyspace('k/', list[type_]).set('a', [good] * 30 + [bad])
+
+
+@pytest.mark.parametrize(
+    ('type_', 'text'),
+    [
+        ('Account', 'without quotes'),
+        (Account | Limit, 'RootModel.*tag=True'),
+        (dict[str, list[Account | Limit | None]], 'RootModel.*tag=True'),
+        (list['Account'] | None, 'is not supported$'),
+    ],
+)
+@with_client
+async def test_refused_type_names_the_remedy_for_its_mistake(client, type_, text):
+    with pytest.raises(TypeError, match=text):
+        client.keyspace('k/', type_)
+
+
+@with_client
+async def test_remedies_for_a_refused_type_work(client):
+    pydantic = pytest.importorskip('pydantic')
+
+    class Cat(Struct, tag=True):
+        name: str
+
+    class Dog(Struct, tag=True):
+        name: str
+
+    class Folder(pydantic.BaseModel):
+        path: Path
+
+    union = pydantic.RootModel[Account | Entity]
+    for type_, value in (
+        (Cat | Dog, Dog('rex')),
+        (union, union(Account(1))),
+        (Folder, Folder(path=Path('a'))),
+    ):
+        keys = client.keyspace('k/', type_)
+        await keys.set('a', value)
+        assert await keys.get('a') == value
+
+
+@with_client
+async def test_dict_can_have_keys_of_an_enum(client):
+    """Before version 0.22, msgspec refuses them."""
+    keys = client.keyspace('k/', dict[Colour, int])
+    await keys.set('a', {Colour.RED: 1})
+    assert await keys.get('a') == {Colour.RED: 1}
 
 
 @with_client

@@ -1,0 +1,171 @@
+"""Unknown fields belong to their key: a copy lacks them, and a move keeps them.
+
+The unknown field is `secret`. Each test begins with Ann at the key `users/ann`, and in `teams/a`.
+"""
+
+import asyncio
+from copy import deepcopy
+from dataclasses import dataclass
+from types import SimpleNamespace
+
+import pytest
+
+from consensual import InvalidParameters, LockLost
+from tests.unit.store.keyspace.stores import put, with_client
+
+WHOLE = {'name': 'ann', 'secret': 's'}
+NARROW = {'name': 'ann'}
+
+
+@dataclass
+class Profile:
+    name: str
+
+
+@dataclass
+class Comment:
+    author: Profile
+
+
+async def open_keyspaces(client):
+    await put(client, 'users/ann', WHOLE)
+    await put(client, 'teams/a', [WHOLE])
+    return SimpleNamespace(
+        users=client.keyspace('users/', Profile),
+        teams=client.keyspace('teams/', list[Profile]),
+        comments=client.keyspace('comments/', Comment),
+        raw=client.keyspace(''),
+    )
+
+
+async def embed(it):
+    await it.comments.set('1', Comment(await it.users.get('ann')))
+
+
+async def copy(it):
+    await it.users.set('bob', await it.users.get('ann'))
+
+
+async def copy_and_save_the_original(it):
+    await copy(it)
+    await it.users.set('ann', await it.users.get('ann'))
+
+
+async def copy_a_member(it):
+    team = await it.teams.get('a')
+    await it.teams.set('b', team)
+    await it.teams.set('a', team)
+
+
+async def copy_and_delete_another_key(it):
+    await copy(it)
+    await it.teams.delete('a')
+
+
+async def rename(it):
+    await copy(it)
+    await it.users.delete('ann')
+
+
+async def delete_first(it):
+    user = await it.users.get('ann')
+    await it.users.delete('ann')
+    await it.users.set('bob', user)
+
+
+async def clear_first(it):
+    user = await it.users.get('ann')
+    await it.users.clear()
+    await it.users.set('bob', user)
+
+
+async def rename_twice(it):
+    await rename(it)
+    await it.users.set('cid', await it.users.get('bob'))
+    await it.users.delete('bob')
+
+
+async def move_a_member(it):
+    team = await it.teams.get('a')
+    await it.teams.set('b', [team.pop()])
+    await it.teams.set('a', team)
+
+
+async def move_a_deep_copy(it):
+    await it.users.set('bob', deepcopy(await it.users.get('ann')))
+    await it.users.delete('ann')
+
+
+@pytest.mark.parametrize(
+    ('function', 'changes'),
+    [
+        (embed, {'comments/1': {'author': NARROW}}),
+        (copy, {'users/bob': NARROW}),
+        (copy_and_save_the_original, {'users/bob': NARROW}),
+        (copy_a_member, {'teams/b': [NARROW]}),
+        (copy_and_delete_another_key, {'users/bob': NARROW, 'teams/a': None}),
+        (rename, {'users/ann': None, 'users/bob': WHOLE}),
+        (delete_first, {'users/ann': None, 'users/bob': WHOLE}),
+        (clear_first, {'users/ann': None, 'users/bob': WHOLE}),
+        (rename_twice, {'users/ann': None, 'users/cid': WHOLE}),
+        (move_a_member, {'teams/a': [], 'teams/b': [WHOLE]}),
+        (move_a_deep_copy, {'users/ann': None, 'users/bob': NARROW}),
+    ],
+)
+@with_client
+async def test_only_a_move_takes_unknown_fields_to_another_key(client, function, changes):
+    it = await open_keyspaces(client)
+    expected = dict(await it.raw.items()) | changes
+    await client.transact(function, it)
+    assert dict(await it.raw.items()) == {k: v for k, v in expected.items() if v is not None}
+
+
+@with_client
+async def test_record_that_is_embedded_outside_a_transaction_is_a_copy(client):
+    it = await open_keyspaces(client)
+    await embed(it)
+    assert await it.raw.get('comments/1') == {'author': NARROW}
+
+
+@pytest.mark.parametrize(('name', 'key'), [('users', 'ann'), ('teams', 'a')])
+@with_client
+async def test_lone_set_refuses_what_may_be_a_move_or_a_copy(client, name, key):
+    it = await open_keyspaces(client)
+    keys = getattr(it, name)
+    value = await keys.get(key)
+    with pytest.raises(InvalidParameters, match=r"\['secret'\].*one transact.*deepcopy"):
+        await keys.set('new', value)
+    assert await keys.get('new') is None
+    await keys.set('new', deepcopy(value))
+    assert await it.raw.get(f'{name}/new') in (NARROW, [NARROW])
+
+
+@with_client
+async def test_move_that_was_not_committed_gives_its_key_no_fields(client):
+    it = await open_keyspaces(client)
+    user = await it.users.get('ann')
+
+    async def move():
+        await it.users.set('bob', user)
+        await it.users.delete('ann')
+
+    async with client.lock('x'):
+        await put(client, '@locks/x', None)
+        with pytest.raises(LockLost):
+            await client.transact(move)
+    await client.transact(it.users.set, 'bob', user)
+    assert await it.raw.get('users/bob') == NARROW
+
+
+@with_client
+async def test_moved_record_keeps_its_ttl(client):
+    it = await open_keyspaces(client)
+
+    async def archive():
+        await it.users.set('bob', await it.users.get('ann'), ttl=5)
+        await it.users.delete('ann')
+
+    await client.transact(archive)
+    assert await it.raw.get('users/bob') == WHOLE
+    await asyncio.sleep(7)
+    assert await it.raw.get('users/bob') is None
