@@ -30,7 +30,7 @@ OUTAGES = (
     ),
     Mutant(
         'unset_date_is_an_origin',
-        Edit(CLOCK, ' if is_set else 0.0', ''),
+        Edit(CLOCK, 'if is_set else', 'if True else'),
         'the correction of an unset wall clock adds no time',
         0,
         killed_by=(TEST, 'test_running_node_stores_its_origin_once_that_has_moved_by_a_second'),
