@@ -6,11 +6,14 @@ process are compared with those of `orders_jobs`, because `monotonic` is the sam
 
 import asyncio
 import json
+import os
+import signal
 import sys
+import threading
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import partial
 from itertools import count
 from random import Random
@@ -18,9 +21,12 @@ from time import monotonic, process_time
 
 from benchmarks.host import cpu_time_of_tree
 from benchmarks.orders_systems import RECORDS, SYSTEMS, Order, Shop, Totals
+from benchmarks.process_memory import children_of
 from benchmarks.workers import Worker, operations
 
-TIME_LIMIT = 600
+TIME_LIMIT = 120
+"""Seconds for each phase of a turn, in addition to those in which callers place orders."""
+
 MIN_SLOTS = 16
 """The worker runs as many jobs at a time as there are callers, and at least so many."""
 
@@ -140,24 +146,60 @@ async def connect(
     return partial(callers.run_threads, place, pool, number)
 
 
+@contextmanager
+def limited(phase: str, seconds: float = 0) -> Iterator[None]:
+    """Name a phase that hangs, and kill this process with its servers.
+
+    A thread does that, because the phase may block the event loop, or ignore a cancellation.
+    """
+
+    def give_up() -> None:
+        print(
+            f'{phase} has not ended within {seconds + TIME_LIMIT:g} s', file=sys.stderr, flush=True
+        )
+        processes = [os.getpid()]
+        for process in processes:  # the list grows
+            with suppress(OSError):
+                processes += children_of(process)
+        for process in reversed(processes):
+            with suppress(OSError):
+                os.kill(process, signal.SIGKILL)
+
+    timer = threading.Timer(seconds + TIME_LIMIT, give_up)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
 async def main(name: str, plan_text: str) -> None:
     plan = json.loads(plan_text)
     shop = SYSTEMS[name]()
     callers = Callers()
-    async with AsyncExitStack() as turn, asyncio.timeout(TIME_LIMIT):
-        servers, description = await shop.start(turn)
+    async with AsyncExitStack() as turn:
+        with limited(f'{name}: the start of the servers'):
+            servers, description = await shop.start(turn)
         print(json.dumps(description))
         for form, number in ((form, it) for it in plan['callers'] for form in plan['forms']):
+            load = f'{number} {form} callers'
             async with AsyncExitStack() as stack:
                 worker = Worker('orders_jobs', name, shop.address, form, max(number, MIN_SLOTS))
                 stack.callback(worker.kill)
-                run = await connect(stack, shop, callers, form, number)
-                await asyncio.to_thread(worker.call, 'collect', count=0)  # it has started
+                with limited(f'{name}: the start of {load} and their worker'):
+                    run = await connect(stack, shop, callers, form, number)
+                    await asyncio.to_thread(worker.call, 'collect', count=0)  # it has started
                 for seconds in WARM_UP * plan['seconds'], plan['seconds']:
-                    figures = await measure(run, seconds, worker, servers.process_ids)
-                await asyncio.to_thread(worker.call, 'stop')
+                    with limited(f'{name}: the run of {load}', seconds):
+                        figures = await measure(run, seconds, worker, servers.process_ids)
+                with limited(f'{name}: the stop of {load} and their worker'):
+                    await asyncio.to_thread(worker.call, 'stop')
+                    await stack.aclose()
             print(json.dumps([f'{number} {form}', figures]))
-        check_totals(await shop.read_totals(), callers.orders)
+        with limited(f'{name}: the check of the totals'):
+            check_totals(await shop.read_totals(), callers.orders)
+        with limited(f'{name}: the stop of the servers'):
+            await turn.aclose()
 
 
 if __name__ == '__main__':
