@@ -22,8 +22,8 @@ def add_to(commands: Any) -> None:
     """Add the command and its subcommands to a parser."""
     jobs = commands.add_parser(
         'jobs',
-        description='Without an action, list the work queues with their job counts, and whether '
-        'they are paused.\n\n'
+        description='Without an action, list the work queues with their job counts and pauses, '
+        'the cron schedules, and how much of the quota is used.\n\n'
         'A job is ready (waiting for a worker), delayed (scheduled for later), taken (being run by '
         'a worker) or failed (it will not be retried). Its age is the time since it became ready, '
         'or since its last attempt failed.',
@@ -48,7 +48,7 @@ def add_to(commands: Any) -> None:
         '--wide',
         action='store_true',
         default=False,
-        help='also show which process has taken a job, and for how long',
+        help='show the columns "process" and "taken for" even if no job is taken',
     )
     parser.add_argument(
         '--state', choices=STATES, default=None, help='list only jobs in this state'

@@ -4,12 +4,19 @@ import argparse
 import json
 import sys
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import Any
 
 from consensual.cli.admin import print_json
 from consensual.cli.jobs.filters import Job, JobFilter
-from consensual.cli.jobs.queues import NO_QUEUE_YET, RemoteQueue, choose_queue, find_queues
-from consensual.cli.rest_client import DONE, RestClient
+from consensual.cli.jobs.queues import (
+    NO_QUEUE_YET,
+    RemoteQueue,
+    choose_queue,
+    fetch_current,
+    find_queues,
+)
+from consensual.cli.rest_client import DONE, RequestError, RestClient
 from consensual.cli.terminal import printable, printable_json, progress
 from consensual.raft.overview import format_duration
 
@@ -25,27 +32,50 @@ ERROR_WIDTH = 80
 
 
 async def list_queues(client: RestClient, options: argparse.Namespace) -> int:
-    """Print each queue with the number of jobs in each state, and whether it is paused."""
+    """Print each queue with its job counts and its pause, then the schedules and the quota."""
+    overview = await fetch_current(client, options)
     rows = []
-    for queue in await find_queues(client, options):
+    for queue in find_queues(client, options, overview):
         summary = await queue.query('consensual_summary')
         is_paused = summary.get('is_paused', False)
-        rows.append({'queue': queue.name} | summary['sizes'] | {'paused': is_paused})
+        row = {'queue': queue.name} | summary['sizes'] | {'paused': is_paused}
+        if queue.is_of_cron:  # not on lines of their own, because scripts expect a queue on each
+            row['schedules'] = await queue.read_schedules()
+        rows.append(row)
     if not rows:
         note(NO_QUEUE_YET)
     if options.json or not rows:
         for row in rows:
             print_json(row)
         return DONE
+    schedules = [_row_of_schedule(each) for row in rows for each in row.pop('schedules', ())]
     for row in rows:
         row['paused'] = 'yes' if row['paused'] else 'no'
     _print_table([list(rows[0]), *(list(row.values()) for row in rows)])
+    if schedules:
+        print()
+        _print_table(
+            [('schedule', 'cron', 'time zone', 'next run', 'paused', 'last run'), *schedules]
+        )
+    if quota := overview.describe_quota():
+        print(f'\nquota of jobs: {quota}')
     return DONE
+
+
+def _row_of_schedule(schedule: dict[str, Any]) -> Sequence[object]:
+    outcome = '-'
+    if last := schedule['last_status']:
+        state = 'retrying' if last['state'] == 'delayed' and last['attempts'] else last['state']
+        error = f': {_truncate(last["error"], ERROR_WIDTH)}' if last['error'] else ''
+        outcome = f'{state} (job {schedule["last_job"]}){error}'
+    due = schedule['next_due'] or '-'
+    paused = 'yes' if schedule['paused'] else 'no'
+    return schedule['name'], schedule['cron'], schedule['timezone'], due, paused, outcome
 
 
 async def list_jobs(client: RestClient, options: argparse.Namespace) -> int:
     """Print the jobs of a queue, by state and then by id."""
-    queue = await choose_queue(client, options)
+    queue = await choose_queue(client, options, status_without_queue=DONE)
     states = [options.state] if options.state else STATES
     wanted = JobFilter(options.match)
     if options.json:
@@ -54,7 +84,8 @@ async def list_jobs(client: RestClient, options: argparse.Namespace) -> int:
         await _list_as_table(
             queue, states, wanted, options.after, options.limit or ROWS, is_wide=options.wide
         )
-    note_unmet_matches(wanted)
+        await note_pause(queue)
+    note_unmet_matches(queue, wanted)
     return DONE
 
 
@@ -79,22 +110,23 @@ async def _list_as_table(
     *,
     is_wide: bool,
 ) -> None:
-    rows: list[Sequence[object]] = []
+    jobs: list[Job] = []
     hints = []
     with show_reading(wanted):
         for state in states:
-            end = len(rows) + limit
+            end = len(jobs) + limit
             async for page in queue.read(state, wanted, after, limit + 1):
-                if is_wide:
-                    await queue.add_holders(page)
-                rows += (_row_of(job, is_wide=is_wide) for job in page)
-            if len(rows) > end:
-                del rows[end:]
-                last_id = rows[-1][0]
+                await queue.add_holders(page)
+                jobs += page
+            if len(jobs) > end:
+                del jobs[end:]
+                last_id = jobs[-1]['id']
                 hints.append(
                     f'more jobs are {state}: pass --state {state} --after {last_id}, or --limit N'
                 )
+    is_wide = is_wide or any(job['state'] == 'taken' for job in jobs)
     holder = ('process', 'taken for') if is_wide else ()
+    rows = [_row_of(job, is_wide=is_wide) for job in jobs]
     _print_table([('id', 'state', 'age', 'attempts', *holder, 'item', 'last error'), *rows])
     for hint in hints:
         note(hint)
@@ -130,6 +162,7 @@ async def show(client: RestClient, options: argparse.Namespace) -> int:
     if job['taken_for'] is not None:
         fields['taken for'] = _duration(job['taken_for'])
     _print_table([*fields.items()])
+    await note_pause(queue)
     return DONE
 
 
@@ -141,10 +174,17 @@ def show_reading(wanted: JobFilter) -> AbstractContextManager[None]:
     return progress(lambda: f'read {wanted.examined:,} jobs')
 
 
-def note_unmet_matches(wanted: JobFilter) -> None:
+async def note_pause(queue: RemoteQueue) -> None:
+    """Point out that the queue is paused, if it is."""
+    with suppress(RequestError):  # the exit status must be that of the command itself
+        if (await queue.query('consensual_summary')).get('is_paused', False):
+            note(f'the queue is paused, so no job starts until you run {queue.command("resume")}')
+
+
+def note_unmet_matches(queue: RemoteQueue, wanted: JobFilter) -> None:
     """Point out each --match that no job has passed, as its field or value may be mistyped."""
     for field in wanted.find_unknown_fields():
-        note(f'none of the jobs has the field {field}: `consensual jobs show ID` prints an item')
+        note(f'none of the jobs has the field {field}: {queue.command("list")} shows their items')
     for field in wanted.find_unmatched_fields():
         note(
             f'{field} matches in none of the jobs that were examined: --match compares the whole '

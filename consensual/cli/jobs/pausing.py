@@ -4,8 +4,13 @@ import argparse
 from typing import Any
 
 from consensual.cli.admin import print_json
-from consensual.cli.describe import fetch_overview
-from consensual.cli.jobs.queues import choose_cluster, choose_queue, find_crons
+from consensual.cli.jobs.queues import (
+    advise,
+    choose_cluster,
+    choose_queue,
+    fetch_current,
+    find_crons,
+)
 from consensual.cli.rest_client import (
     DONE,
     FAILED,
@@ -29,7 +34,7 @@ async def set_paused(client: RestClient, options: argparse.Namespace, *, is_paus
         has_changed = await _set_schedule(client, options, is_paused=is_paused)
         exception = 'a run that is already queued continues'
     if options.json:
-        print_json({'is_paused': is_paused, 'changed': has_changed})
+        print_json({'paused': is_paused, 'is_paused': is_paused, 'changed': has_changed})
     elif is_paused:
         print(f'paused; {exception}' if has_changed else 'already paused')
     else:
@@ -44,7 +49,7 @@ async def _set_queue(client: RestClient, options: argparse.Namespace, *, is_paus
     if queue.is_of_cron:  # a forgotten name must not stop all schedules, or seem to resume one
         raise RequestError(
             f'the queue {queue.name!r} belongs to a Cron: name a SCHEDULE, or {verb} the runs of '
-            f'all schedules with `consensual call {queue.name}.{verb}`',
+            f'all schedules with {queue.command(verb)}',
             MISUSED,
         )
     return bool(await queue.execute(f'consensual_{verb}'))
@@ -78,21 +83,20 @@ async def _set_schedule(
     except (ConsensualError, ValueError) as error:  # such as a time zone that this host lacks
         raise RequestError(str(error), FAILED) from error
     except LookupError as error:
+        advice = advise(client, options, f'`consensual jobs` lists them. {_FOR_A_QUEUE}')
         raise RequestError(
-            f'there is no schedule {options.schedule!r}: `consensual call {prefix}schedules` lists '
-            f'those that exist. {_FOR_A_QUEUE}',
-            FAILED,
+            f'there is no schedule {options.schedule!r}: {advice}', FAILED
         ) from error
 
 
 async def _choose_cron(client: RestClient, options: argparse.Namespace) -> str:
     """Return the prefix of the methods of the only `Cron`, or of the one that --queue selects."""
-    prefixes = find_crons(await fetch_overview(client, options.timeout))
+    prefixes = find_crons(await fetch_current(client, options))
     if not prefixes:
-        raise RequestError(
-            f'the cluster has no Cron: `consensual describe` lists what it offers. {_FOR_A_QUEUE}',
-            FAILED,
+        text = (
+            f'the cluster has no Cron: `consensual describe` lists what it offers. {_FOR_A_QUEUE}'
         )
+        raise RequestError(advise(client, options, text), FAILED)
     chosen = [prefix for queue, prefix in prefixes.items() if options.queue in (None, queue)]
     if len(chosen) != 1:
         text = f"choose the schedule's Cron: pass --queue with one of {', '.join(prefixes)}"

@@ -17,7 +17,7 @@ from consensual.raft.commands.built_in import OPEN_LEASE
 from consensual.testing.free_ports import free_url
 from tests.support.browser import NEEDS_BROWSER
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
-from tests.system.browser.dashboard_page import check_layout, evaluate
+from tests.system.browser.dashboard_page import check_layout, evaluate, open_queue
 from tests.system.browser.demo_page import open_page, text, until
 
 pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]
@@ -48,7 +48,7 @@ async def test_holders_are_shown_as_text_above_the_members(browser: Chrome, tmp_
             await cluster.node.execute('@locks.request', {'name': group[:3], 'lease': lease})
 
         await open_page(browser, url)
-        await until(lambda: text(browser, '#locks'))
+        await open_queue(browser, 'mails')
         for title in 'Running jobs', 'Held permits', 'Held locks':
             assert await read_column(browser, title, 'process') == [SHOWN, '']
         assert await read_column(browser, 'Running jobs', 'id') == [*map(str, reversed(jobs))]
@@ -77,7 +77,8 @@ async def test_run_of_a_schedule_and_its_lock_are_shown_until_they_end(browser: 
                 break
         await cron.trigger('backup')
         await open_page(browser, url)
-        await until(lambda: text(browser, '#locks') and 'Running jobs' in text(browser, '#parts'))
+        await open_queue(browser, 'runs')
+        await until(lambda: text(browser, '#locks') and 'Running jobs' in text(browser, '#queues'))
         assert await read_column(browser, 'Running jobs', 'key') == ['backup']
         for title in 'Running jobs', 'Held locks':
             (process,) = await read_column(browser, title, 'process')

@@ -15,7 +15,7 @@ from consensual.collections import Queue
 from consensual.testing.free_ports import free_url
 from tests.support.browser import NEEDS_BROWSER, PHONE, set_screen
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
-from tests.system.browser.dashboard_page import dashboard, evaluate
+from tests.system.browser.dashboard_page import dashboard, evaluate, open_queue
 from tests.system.browser.demo_page import open_page, text, until
 
 pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]
@@ -65,10 +65,12 @@ async def test_quoted_value_is_never_shown_as_code(browser: Chrome) -> None:
         assert await evaluate(browser, 'all("#problems code").map(it => it.innerText)') == ['solo']
 
 
-async def test_card_of_the_object_itself_has_the_name_of_its_class(browser: Chrome) -> None:
+async def test_row_of_the_object_itself_has_the_name_of_its_class(browser: Chrome) -> None:
     url = free_url()
     async with Cluster(url, peers=[url], state=Queue(), data=None):
         await open_page(browser, url)
-        await until(lambda: text(browser, '#parts h3'))
-        assert text(browser, '#parts h3') == 'Queue'
+        await until(lambda: text(browser, '.queue button'))
+        assert text(browser, '.queue button') == 'Queue'
+        await open_queue(browser, 'Queue')
+        assert 'jobs list --queue . --node' in text(browser, '.details')
         await asyncio.to_thread(browser.get, 'about:blank')

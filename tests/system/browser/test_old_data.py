@@ -135,9 +135,9 @@ async def test_keys_of_a_node_outside_its_cluster_have_a_warning_and_no_date(
         assert text(browser, '#keys-note').startswith("Keys in this node's copy.")
 
         await a.operations.reset()
-        await evaluate(browser, show)
         await until(lambda: 'has no data yet' in text(browser, '#keys-warning'))
         assert 'as of' not in text(browser, '#keys')
+        assert 'pg-1' not in text(browser, '#keys')
 
         await b.operations.attach_nodes([a.url])
         await until(lambda: 'pg-2' in text(browser, '#keys'))

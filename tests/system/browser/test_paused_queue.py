@@ -17,6 +17,7 @@ from tests.support.browser import FIND_LAYOUT_PROBLEMS, NEEDS_BROWSER
 from tests.support.browser import browser as browser  # noqa: PLC0414 - a fixture
 from tests.support.http.served_cluster import consensual
 from tests.support.processes.cluster import Process, free_urls, started_cluster
+from tests.system.browser.dashboard_page import open_queue
 from tests.system.browser.demo_page import open_page, text, until
 
 pytestmark = [pytest.mark.asyncio, *NEEDS_BROWSER]
@@ -32,11 +33,12 @@ async def test_pause_is_shown_while_it_lasts(browser: Chrome, tmp_path: Path) ->
         await hooks.put_many([Hook('acme', 'invoice')] * 21)
         await hooks.pause()
         await open_page(browser, urls[0])
-        await until(lambda: text(browser, '#parts').count('Paused: no job starts') == 1)
+        await open_queue(browser, 'hooks')
+        assert text(browser, '.queue .status') == 'paused'
         assert browser.execute_script(FIND_LAYOUT_PROBLEMS) == []
         browser.save_screenshot(tmp_path / 'paused.png')
         await hooks.resume()
-        await until(lambda: 'jobs resume' not in text(browser, '#parts'))
+        await until(lambda: 'resume' not in text(browser, '#queues'))
         await asyncio.to_thread(browser.get, 'about:blank')
 
 
@@ -53,8 +55,8 @@ async def test_suggested_command_resumes_its_queue(browser: Chrome, name: str) -
         queue = shop.mails if name == 'mails' else shop.cron.runs
         await queue.pause()
         await open_page(browser, url)
-        await until(lambda: text(browser, '.pause code'))
-        _, *words = shlex.split(text(browser, '.pause code'))
+        await open_queue(browser, name)
+        _, *words = shlex.split(text(browser, '.commands code'))
         assert await consensual(*words) == 0
         assert not await queue.is_paused()
         await asyncio.to_thread(browser.get, 'about:blank')

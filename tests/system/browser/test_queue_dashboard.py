@@ -25,6 +25,7 @@ from tests.support.processes.cluster import (
 from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.processes.releases import PRESENT, code_of
 from tests.system.browser import post
+from tests.system.browser.dashboard_page import open_queue
 from tests.system.browser.demo_page import open_page, text, until
 from tests.system.browser.post import BACKLOG, CONCURRENCY, CRASHED, POISON, Mail, Post
 
@@ -160,7 +161,8 @@ async def test_only_the_poison_job_fails(browser: Chrome, tmp_path: Path) -> Non
         assert (failure.id, failure.attempts) == (poison, 5)
         assert 'lease' in failure.error
         await open_page(browser, next(url for url in urls if url != leader.url))
-        await until(lambda: failure.error in text(browser, '#parts'))
-        assert text(browser, '#parts tbody td') == str(poison)
+        await open_queue(browser, 'mails')
+        await until(lambda: failure.error in text(browser, '.details'))
+        assert text(browser, '.details .listing td') == str(poison)
         browser.save_screenshot(tmp_path / 'dashboard.png')
         await asyncio.to_thread(browser.get, 'about:blank')

@@ -23,7 +23,12 @@ from tests.support.http.serving import Guarded
 from tests.support.objects.clusters import one_node
 from tests.support.objects.job_steps import fail_next
 from tests.support.pages import fragment
-from tests.system.browser.dashboard_page import abort_connections, check_layout, evaluate
+from tests.system.browser.dashboard_page import (
+    abort_connections,
+    check_layout,
+    evaluate,
+    open_queue,
+)
 from tests.system.browser.demo_page import open_page, text, until
 from tests.system.network import nginx
 
@@ -77,19 +82,23 @@ async def test_page_shows_keys_queues_schedules_and_bad_jobs(
         await asyncio.to_thread(browser.find_element('id', 'token').send_keys, 'sesame', Keys.ENTER)
 
         await until(lambda: 'cannot read' in text(browser, '#problems'))
-        await until(lambda: 'report' in text(browser, '#parts') and text(browser, '#items td'))
+        await until(lambda: 'report' in text(browser, '#schedules') and text(browser, '#items td'))
         assert text(browser, '#problems').startswith('sms: ')
         assert 'language' in text(browser, '#problems')
         assert text(browser, '#items tbody').split()[:2] == ['orders/17', '{"item":"lamp"}']
         assert text(browser, '#keys-warning') == ''
-        titles = await evaluate(browser, 'all("#parts h3").map((it) => it.textContent)')
-        assert {'mails', 'sms', 'cron'} <= set(titles)
-        assert text(browser, '#parts td[data-column=error]') == f'FailJob: {ERROR}'
+        assert 'jobs cancel 1 --queue sms --node http' in text(browser, '#problems code')
+        titles = await evaluate(browser, 'all(".queue button").map((it) => it.textContent)')
+        assert titles == ['mails', 'sms', 'cron.runs']
+        await open_queue(browser, 'mails')
+        assert text(browser, '.details td[data-column=error]') == f'FailJob: {ERROR}'
         assert not any(it in text(browser, 'body') for it in ('@queue', '@jobs'))
 
         await evaluate(browser, 'all("details")[0].open = true')
         read_note = '(it) => getComputedStyle(it, "::after").content'
-        for note in await evaluate(browser, f'all("#problems, details").map({read_note})'):
+        for note in await evaluate(
+            browser, f'all("#problems, .commands, details").map({read_note})'
+        ):
             assert ('--token-file' in note, '--tls-ca' in note) == (True, way != 'direct')
 
         if way == 'direct':

@@ -55,7 +55,7 @@ async def test_schedule_is_paused_shown_as_paused_and_resumed(capsys):
         before = await shell('call schedules')
         assert (await shell('jobs pause job')).startswith('paused')
         again = json.loads(await shell('jobs pause job --json'))
-        assert again == {'is_paused': True, 'changed': False}
+        assert again == {'paused': True, 'is_paused': True, 'changed': False}
         assert json.loads(await shell('call schedules'))['job']['is_paused'] is True
         assert await shell('jobs resume job') == 'resumed\n'
         assert await shell('call schedules') == before
@@ -64,7 +64,7 @@ async def test_schedule_is_paused_shown_as_paused_and_resumed(capsys):
 async def test_only_cron_is_found_among_other_queues(capsys):
     async with serve(capsys, shop := Shop(), shop.cron) as shell:
         await shell('jobs pause job')
-        assert 'consensual call cron.schedules' in await shell('jobs pause unknown', 1)
+        assert '`consensual jobs --node ' in await shell('jobs pause unknown', 1)
         assert json.loads(await shell('call cron.schedules'))['job']['is_paused'] is True
         assert json.loads(await shell('call schedules')) == ['own']
         assert 'cron.runs' in await shell('jobs pause job --queue mails', 2)

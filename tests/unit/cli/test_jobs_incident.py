@@ -191,10 +191,11 @@ async def test_pause_and_retry_work_whatever_names_a_subclass_has(serve):
     async with serve(OwnNames()) as (queue, jobs):
         await queue.put('a', delay=600)
         assert (await jobs('pause')).startswith('paused;')
-        assert json.loads(await jobs('pause --json')) == {'is_paused': True, 'changed': False}
-        assert (await jobs()).split()[-1] == 'yes'
-        assert 'jobs resume' in await jobs('retry --all')
-        assert await jobs('retry 1') == 'retried 1 job\n'
+        again = json.loads(await jobs('pause --json'))
+        assert again == {'paused': True, 'is_paused': True, 'changed': False}
+        assert (await jobs()).splitlines()[1].split()[-1] == 'yes'
+        assert await jobs('retry --all') == 'retried 0 jobs\n'
+        assert re.fullmatch('retried 1 job\n.*jobs resume.*\n', await jobs('retry 1'))
         assert [await jobs('resume'), await jobs('resume')] == ['resumed\n', 'not paused\n']
         assert json.loads(await jobs('--json'))['paused'] is False
         assert await queue.sizes() == QueueSizes(ready=1, delayed=0, taken=0, failed=0)

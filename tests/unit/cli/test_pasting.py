@@ -62,7 +62,7 @@ async def test_suggested_command_resumes_its_queue(name, capsys) -> None:
         queue = shop.mails if name == 'mails' else shop.cron.runs
         await queue.pause()
         nodes = f'{free_url()},{url}'
-        assert await consensual('jobs', 'retry', '--all', '--queue', name, '--node', nodes) == 0
+        assert await consensual('jobs', 'list', '--queue', name, '--node', nodes) == 0
         _, *words = shlex.split(capsys.readouterr().err.split('`')[1])
         assert await consensual(*words) == 0
         assert not await queue.is_paused()

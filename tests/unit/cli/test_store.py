@@ -42,13 +42,13 @@ async def test_each_command_uses_the_names_of_the_queues(serve):
         assert await run('call mails.put {"item":"hello"}') == '1\n'
         await cluster.queue('sms').put('hi')
         await fail_next(cluster.queue('sms'))
-        rows = [line.split() for line in (await run('jobs')).splitlines()[1:]]
+        rows = [line.split() for line in (await run('jobs')).splitlines()[1:3]]
         assert rows == [['mails', '1', '0', '0', '0', 'no'], ['sms', '0', '0', '0', '1', 'no']]
         assert 'no address' in await run('jobs list --queue sms')
         assert await run('jobs retry --queue sms --all') == 'retried 1 job\n'
         assert 'paused' in await run('jobs pause --queue mails')
         assert 'one of mails, sms' in await run('jobs list', 2)
-        assert 'one of mails, sms' in await run('jobs pause --queue mials', 2)
+        assert 'one of mails, sms' in await run('jobs pause --queue mials', 1)
         assert "'mails.put'" in await run('call mails.put {}', 2)
         for line in 'describe', 'describe --json':
             text = await run(line)
@@ -61,8 +61,8 @@ async def test_each_command_uses_the_names_of_the_queues(serve):
 async def test_store_without_a_queue_is_no_error(serve):
     async with serve() as (_, run):
         assert await run('jobs') == 'the store has no queue yet; the first job creates one\n'
-        assert 'no queue yet' in await run('jobs list', 1)
-        assert 'no queue yet' in await run('jobs list --queue mails', 2)
+        assert 'no queue yet' in await run('jobs list')
+        assert 'no queue yet' in await run('jobs list --queue mails', 1)
         assert 'command QUEUE.put(' in await run('describe')
 
 

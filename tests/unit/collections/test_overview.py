@@ -5,7 +5,6 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from consensual import Table
 from consensual.collections import Barrier, Cron, Dict, Group, List, Queue, Schedule, Semaphore, Set
 from tests.support.objects.workers import one_node
 
@@ -46,9 +45,21 @@ async def test_failed_job_counts_among_the_jobs_and_has_its_age_in_minutes():
                 _ = number / 0
         assert shown(cluster) == {'jobs': 2, 'ready': 1, 'delayed': 0, 'taken': 0, 'failed': 1}
         await asyncio.sleep(125)
-        tables = {it.title: it for it in cluster.node.measure_parts() if isinstance(it, Table)}
-        [row] = tables['Failed jobs'].rows
-        assert row[tables['Failed jobs'].columns.index('failed')] == '2 min ago'
+        _, [row] = (await queue.consensual_tabulate(cluster.node.overview().time))['Failed jobs']
+        assert row['failed'] == '2 min ago'
+
+
+async def test_retrying_job_is_listed_before_later_jobs_that_are_only_delayed():
+    async with one_node(queue := Queue[int](retry_delay=600)) as cluster:
+        await queue.put(1)
+        with pytest.raises(ZeroDivisionError):
+            async with queue.take() as number:
+                _ = number / 0
+        for _ in range(20):
+            await queue.put(2, delay=7200.5)
+        tables = await queue.consensual_tabulate(cluster.node.overview().time)
+    count, rows = tables['Retrying and delayed jobs']
+    assert (count, len(rows), rows[0]['id'], rows[1]['due in']) == (21, 20, '1', '2 h')
 
 
 async def test_semaphore_shows_permits():

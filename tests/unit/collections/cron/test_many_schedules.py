@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from consensual import Metric, Table
+from consensual import Metric
 from consensual.collections import JobStatus, Retry
 from consensual.testing import LinkConditions
 from tests.support.work import count_calls
@@ -79,14 +79,7 @@ def test_idle_schedules_add_little_to_the_cost_of_a_run():
     assert count_calls_of_five_runs(idle=150) < 1.2 * count_calls_of_five_runs(idle=0)
 
 
-def tables(site):
-    return {
-        table.title: [dict(zip(table.columns, row, strict=True)) for row in table.rows]
-        for table in site.measure(Table)
-    }
-
-
-def test_shortened_table_says_so_and_starts_with_failed_and_paused_schedules(site):
+def test_table_starts_with_failed_and_paused_schedules(site):
     site.start(
         'a',
         *(site.schedule(f'job {number}', '0 10 * * *') for number in range(23)),
@@ -95,15 +88,13 @@ def test_shortened_table_says_so_and_starts_with_failed_and_paused_schedules(sit
     )
     site.call(site.cron.pause('job 7'))
     site.visit(at(4, 9))
-    rows = tables(site)['Schedules (20 of 25)']
-    assert [(it['name'], it['last run'], it['next due']) for it in rows[:3]] == [
+    count, rows = site.call(site.cron.consensual_tabulate(0))
+    assert [(it['name'], it['last run'], it['next run']) for it in rows[:3]] == [
         ('backup', 'failed', str(at(5, 9))),
         ('sync', 'retrying', str(at(5, 9))),
         ('job 7', '', 'paused'),
     ]
-    assert len(rows) == 20
-    [failure] = tables(site)['Failed jobs']
-    assert (failure['key'], failure['error']) == ('backup', 'OSError: full')
+    assert (count, len(rows), rows[0]['error']) == (25, 25, 'OSError: full')
     assert [it.value for it in site.measure(Metric) if it.name == 'cron_paused_schedules'] == [1]
 
 

@@ -67,7 +67,7 @@ async def test_new_leader_and_silent_member_are_shown_and_recorded() -> None:
         await asyncio.sleep(5)
         state = page.read()
         assert state['leader'] in ('b', 'c')
-        majority, silent = state['problems']
+        silent, majority = state['problems']
         assert majority.startswith('The cluster will lose its quorum if one more voter fails.')
         assert silent == 'a is not responding.'
         assert f'{state["leader"]} is the leader of term {state["term"]}.' in page.events()
@@ -88,14 +88,14 @@ async def test_member_that_refuses_is_not_called_unresponsive(
         await asyncio.sleep(2 * SILENCE)
         state = page.read()
     assert [it['error'] for it in state['members']] == [f'It is running, but {cause}.', '']
-    assert state['problems'][1:] == [f'a is running, but {cause}.']
+    assert state['problems'][:-1] == [f'a is running, but {cause}.']
 
 
 async def test_member_without_a_majority_says_that_its_page_may_be_out_of_date() -> None:
     async with viewed() as (cluster, page):
         cluster.network.cut_off('b')
         problems = await page.until_problems(4)
-        assert problems[1].startswith('b cannot reach a majority of the voters.')
+        assert problems[0].startswith('b cannot reach a majority of the voters.')
         cluster.network.heal()
         await page.until_problems(0)
         assert 'a is responding again.' in page.events()
@@ -118,11 +118,11 @@ async def test_page_that_is_opened_again_knows_that_a_member_is_still_dead() -> 
     """A member has the role 'unknown' until it is asked again. The page adds no event for this."""
     async with viewed() as (cluster, page):
         await cluster['c'].stop()
-        assert (await page.until_problems(2))[1] == 'c is not responding.'
+        assert (await page.until_problems(2))[0] == 'c is not responding.'
         events = page.events()
         await asyncio.sleep(2 * IDLE_TIME)  # the page is closed meanwhile
         assert page.roles()['c'] == 'unknown'
-        assert (await page.until_problems(2))[1] == 'c is not responding.'
+        assert (await page.until_problems(2))[0] == 'c is not responding.'
         assert page.events() == events
         await cluster['c'].start()
         await page.until_problems(0)
@@ -288,3 +288,15 @@ async def test_differing_state_is_a_problem(names: str, text: str) -> None:
         await cluster['a'].verify()
         (problem,) = await page.until_problems(1)
         assert problem.startswith(text)
+
+
+async def test_growing_number_of_queues_with_a_problem_is_one_event() -> None:
+    found = []
+    async with viewed() as (cluster, page):
+        cluster['b'].add_check(lambda: found)
+        for name in 'abcd':
+            found.append(Problem('no_worker', f'{name}: Idle.', '', 'queues have no worker', name))
+            await asyncio.sleep(3)
+            problems = page.read()['problems']
+        assert problems == ['4 queues have no worker: a, b, c and 1 more.']
+        assert [it for it in page.events() if 'Idle' in it or 'worker' in it] == ['a: Idle.']
