@@ -46,6 +46,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize('ending', ['stop', 'kill'])
 def test_timers_keeps_its_open_and_cancelled_orders(ending: str, tmp_path: Path) -> None:
     earlier = check_out(WITHOUT_PAID_ORDERS, tmp_path / 'earlier', 'examples')

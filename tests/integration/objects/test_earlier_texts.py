@@ -7,11 +7,14 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
 from hypothesis import Phase, given, seed, settings
 
 from tests.integration.objects import transcripts
 from tests.integration.objects.drawn_cases import AWKWARD, LEAVES, ROOT, cases_of, drawing
 from tests.support.history import package_of
+
+pytestmark = pytest.mark.long
 
 
 def transcribe(cases: list[Any], code: Path, folder: Path) -> Any:

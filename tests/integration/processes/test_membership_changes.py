@@ -1,4 +1,4 @@
-"""Processes with files change the membership without pauses, also beside an earlier release."""
+"""Processes with files change the membership without pauses, also beside the previous release."""
 
 import asyncio
 import signal
@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from tests.support.history import previous_release
 from tests.support.processes.cluster import free_urls
 from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.processes.releases import PRESENT, code_of
@@ -19,7 +20,7 @@ pytestmark = [
 RUNS = [
     pytest.param(None, id='0'),
     *(pytest.param(None, id=str(run), marks=pytest.mark.long) for run in range(1, 10)),
-    pytest.param('0.16', id='earlier'),
+    pytest.param(previous_release(), id='previous'),
 ]
 """The version that the other nodes run, or None for the present one."""
 

@@ -9,6 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from consensual.cli.rest_client import RestClient
 from consensual.http import Client
+from tests.support.history import previous_release
 from tests.support.processes.cluster import free_urls, wait_until
 from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.processes.releases import PRESENT, code_of
@@ -18,7 +19,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 NODE = sys.executable, '-m', 'tests.integration.processes.slow_restorer'
 
 
-@pytest.mark.parametrize('version', [None, '0.23'], ids=['present', 'older follower'])
+@pytest.mark.parametrize('version', [None, previous_release()], ids=['present', 'older follower'])
 async def test_one_snapshot_is_enough(tmp_path, version):
     urls = free_urls(3)
     codes = PRESENT, PRESENT, PRESENT if version is None else code_of(version)

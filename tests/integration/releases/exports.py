@@ -1,13 +1,12 @@
-"""A queue of exports. With `FOLDER URL…`, this module is its worker, for any release since 0.9.
+"""A queue of exports. With `URL…`, this module is its worker.
 
-The handler of a long job runs until it is cancelled, or until a file tells it to fail.
+The handler of a long job runs until it is cancelled.
 """
 
 import asyncio
 import logging
 import sys
 from dataclasses import dataclass
-from pathlib import Path
 
 from consensual import Client, collections
 from consensual.collections import Queue, Retry, current_delivery
@@ -22,7 +21,7 @@ def report(event: str) -> None:
     print(f'job {current_delivery().id} {event}', flush=True)  # noqa: T201 - read by the test
 
 
-async def work(folder: str, *urls: str) -> None:
+async def work(*urls: str) -> None:
     async def handle(item: str) -> None:
         if item == 'short':
             return
@@ -31,12 +30,10 @@ async def work(folder: str, *urls: str) -> None:
             raise collections.PostponeJob(3600, 'not yet')
         report('has started')
         try:
-            while not Path(folder, f'fail {current_delivery().id}').exists():  # noqa: ASYNC110, ASYNC240
-                await asyncio.sleep(0.1)
+            await asyncio.Event().wait()
         except asyncio.CancelledError:
             report('has stopped')
             raise
-        raise OSError('asked to fail')
 
     async with Client(urls, timeout=120) as client:
         await client.object(Exports).work(handle, 2, ttl=600, retry=Retry(delay=0))

@@ -1,13 +1,14 @@
-"""Running jobs outlast an upgrade from the last release without `abort`, and can be aborted."""
+"""Running jobs outlast an upgrade from the previous release, and can be aborted."""
 
 import sys
 from pathlib import Path
 
 import pytest
 
-from consensual import Client, NotInUse, UnknownAction
+from consensual import Client
 from consensual.collections import JobStatus
 from tests.integration.releases import exports
+from tests.support.history import previous_release
 from tests.support.pipeline.processes import compare_states
 from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
 from tests.support.processes.program import Program, killed_at_the_end
@@ -17,12 +18,12 @@ pytestmark = pytest.mark.asyncio
 
 
 async def test_jobs_in_flight_outlast_kills_a_rollback_and_the_activation(tmp_path: Path) -> None:
-    old = code_of('0.14')
+    old = code_of(previous_release())
     urls = free_urls(3)
     flags = '--state-machine', f'{exports.__name__}:Exports'
     nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=flags) for it in urls]
     first, second, third = nodes
-    command = sys.executable, '-m', exports.__name__, tmp_path, *urls
+    command = sys.executable, '-m', exports.__name__, *urls
     old_worker, new_worker = (Program(command, environment=code) for code in (old, PRESENT))
     async with (
         started_cluster(nodes) as cluster,
@@ -40,8 +41,6 @@ async def test_jobs_in_flight_outlast_kills_a_rollback_and_the_activation(tmp_pa
         doomed, spared = await start_long_job(old_worker), await start_long_job(old_worker)
         await new_worker.start()  # the old one is full, so this one gets all further jobs
         stopped = await start_long_job(new_worker)
-        with pytest.raises(UnknownAction):
-            await queue.abort(stopped)
         later = await queue.put('later')
         assert await new_worker.has_printed(f'job {later} is postponed')
 
@@ -56,28 +55,16 @@ async def test_jobs_in_flight_outlast_kills_a_rollback_and_the_activation(tmp_pa
             await wait_until(cluster.has_converged)
             if code is old:
                 await compare_states(node.url)
-        with pytest.raises(NotInUse):
-            await queue.abort(stopped)
-        status = await queue.status(later)
-        assert (status.attempts <= 1, status.error) == (True, '')
+        assert await queue.status(later) == JobStatus('delayed', 0, 'PostponeJob: not yet')
 
         await cluster.client.ask('POST', '/upgrade', timeout=120.0)
         assert [await queue.abort(each) for each in (stopped, doomed, later)] == [True] * 3
-        assert await queue.wait(stopped) == JobStatus('cancelled', 1, 'aborted')
-        assert await new_worker.has_printed(f'job {stopped} has stopped')
-        later = await queue.put('later')
+        for number, worker in (stopped, new_worker), (doomed, old_worker):
+            assert await queue.wait(number) == JobStatus('cancelled', 1, 'aborted')
+            assert await worker.has_printed(f'job {number} has stopped')
 
-        async def has_reason() -> bool:
-            return await queue.status(later) == JobStatus('delayed', 0, 'PostponeJob: not yet')
-
-        await wait_until(has_reason)
-
-        # The old worker does not stop its handler, but its job is not retried.
         await second.kill()
         await second.start()
-        assert await queue.status(doomed) == JobStatus('taken', 1, 'aborted')
-        (tmp_path / f'fail {doomed}').touch()
-        assert await queue.wait(doomed) == JobStatus('cancelled', 1, 'OSError: asked to fail')
         assert await queue.status(spared) == JobStatus('taken', 1)
         assert {(await queue.wait(each)).state for each in shorts} == {'done'}
         await wait_until(cluster.has_converged)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.history import ROOT, package_of, read_releases, run_with
+from tests.support.history import ROOT, mark_release, package_of, read_releases, run_with
 
 WITH_PEERS = [it['version'] for number, it in read_releases().items() if number and 'commit' in it]
 
@@ -44,7 +44,7 @@ asyncio.run(main(Path(sys.argv[1])))
 """
 
 
-@pytest.mark.parametrize('version', WITH_PEERS)
+@pytest.mark.parametrize('version', [pytest.param(it, marks=mark_release(it)) for it in WITH_PEERS])
 def test_node_and_cluster_apply_their_first_call(version: str, tmp_path: Path) -> None:
     earlier = package_of(version)
     assert run_with(earlier, '-c', PROGRAM, tmp_path).split() == ['None', '1', '1']

@@ -1,4 +1,4 @@
-"""A cluster of release 15 is upgraded, and then gets a stricter hook and new time zone data."""
+"""A cluster of the previous release is upgraded, and gets a stricter hook and new zone data."""
 
 import asyncio
 
@@ -6,6 +6,7 @@ import pytest
 
 from consensual import Client
 from tests.integration.releases import clinic
+from tests.support.history import previous_release
 from tests.support.pipeline.processes import compare_states
 from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
 from tests.support.processes.releases import PRESENT, code_of
@@ -28,7 +29,7 @@ def zones(tmp_path):
 @pytest.mark.long
 async def test_no_booking_is_lost_with_a_stricter_hook_and_new_zone_data(tmp_path, zones):
     old_zones, new_zones = zones
-    old, present = code_of('0.18') | old_zones, PRESENT | old_zones
+    old, present = code_of(previous_release()) | old_zones, PRESENT | old_zones
     urls = free_urls(3)
     flags = flags_of('Clinic')
     nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=flags) for it in urls]

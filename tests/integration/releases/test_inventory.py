@@ -17,6 +17,8 @@ from tests.integration.releases.inventory import (
 )
 from tests.support.history import read_releases
 
+pytestmark = pytest.mark.every_turn
+
 RELEASES = read_releases()
 PRESENT = take_inventory()
 

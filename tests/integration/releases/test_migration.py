@@ -37,6 +37,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.long
 async def test_queue_of_release_4_is_converted(tmp_path):
     def convert(state, _):
         for job in state['jobs'].values():

@@ -1,7 +1,4 @@
-"""Earlier releases measure models in other ways than this one. The sizes must agree.
-
-Release 9 writes models by their forms, and release 13 encodes them again to measure them.
-"""
+"""The previous release may measure models in another way than this one. The sizes must agree."""
 
 import asyncio
 from pathlib import Path
@@ -11,6 +8,7 @@ import pytest
 from consensual import Client
 from tests.integration.releases import orders
 from tests.integration.releases.orders import Shop, make_order
+from tests.support.history import previous_release
 from tests.support.pipeline.processes import compare_states
 from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
 from tests.support.processes.releases import PRESENT, code_of
@@ -18,12 +16,11 @@ from tests.support.processes.releases import PRESENT, code_of
 
 @pytest.mark.asyncio
 @pytest.mark.long
-@pytest.mark.parametrize('version', ['0.12', '0.16'])
 @pytest.mark.parametrize('majority', ['old', 'new'])
 async def test_old_and_new_nodes_keep_equal_states_at_the_quota(
-    version: str, majority: str, tmp_path: Path
+    majority: str, tmp_path: Path
 ) -> None:
-    codes = {'old': code_of(version), 'new': PRESENT}
+    codes = {'old': code_of(previous_release()), 'new': PRESENT}
     # An old node creates the cluster, because it could not join one with a later protocol version.
     names = 'old', 'new', majority
     urls = free_urls(len(names))

@@ -1,4 +1,4 @@
-"""Newcomers of an older class stay out, even under a leader of an earlier release."""
+"""Newcomers of an older class stay out, even under a leader of the previous release."""
 
 import asyncio
 
@@ -7,6 +7,7 @@ import pytest
 from consensual import Client
 from consensual.cli.rest_client import RequestError
 from tests.integration.releases import tills
+from tests.support.history import previous_release
 from tests.support.pipeline.processes import compare_states
 from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
 from tests.support.processes.program import killed_at_the_end
@@ -20,7 +21,7 @@ def flags_of(name):
 
 @pytest.mark.asyncio
 @pytest.mark.long
-@pytest.mark.parametrize('release', ['present', '0.20'])
+@pytest.mark.parametrize('release', ['present', previous_release()])
 async def test_older_newcomers_join_only_once_they_are_corrected(
     tmp_path, release, record_property
 ):

@@ -1,14 +1,15 @@
-"""A pause waits for its protocol version, and then holds back a worker of the previous release."""
+"""After an upgrade, a pause holds back a worker of the previous release."""
 
 import sys
 from pathlib import Path
 
 import pytest
 
-from consensual import Client, NotInUse, UnknownAction
+from consensual import Client
 from consensual.collections import QueueSizes
 from tests.integration.processes import webhooks
 from tests.integration.processes.webhooks import Hook, Service
+from tests.support.history import previous_release
 from tests.support.pipeline.processes import compare_states
 from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
 from tests.support.processes.program import Program, killed_at_the_end
@@ -18,7 +19,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 
 
 async def test_old_worker_obeys_a_pause_after_the_activation(tmp_path: Path) -> None:
-    old = code_of('0.23')
+    old = code_of(previous_release())
     urls = free_urls(3)
     flags = '--state-machine', f'{webhooks.__name__}:Service'
     nodes = [Process(it, tmp_path / str(it.port), environment=old, flags=flags) for it in urls]
@@ -31,11 +32,7 @@ async def test_old_worker_obeys_a_pause_after_the_activation(tmp_path: Path) -> 
         )
         return await program.ended(), ''.join(program.log)
 
-    async def expect_refusals(error: type[Exception]) -> None:
-        with pytest.raises(error):
-            await hooks.pause()
-        with pytest.raises(error):
-            await hooks.drop_all_failed(older_than=0)
+    async def expect_failed_job() -> None:
         status, text = await run_jobs('list', '--match', 'item.tenant=down')
         assert (status, 'FailJob: 410' in text) == (0, True)
 
@@ -48,7 +45,7 @@ async def test_old_worker_obeys_a_pause_after_the_activation(tmp_path: Path) -> 
         (tmp_path / 'down').touch()
         await worker.start()
         assert (await hooks.wait(await hooks.put(Hook('down', 'failed')))).state == 'failed'
-        await expect_refusals(UnknownAction)
+        await expect_failed_job()
         for node in nodes:
             await node.kill()
             node.environment = PRESENT
@@ -56,10 +53,7 @@ async def test_old_worker_obeys_a_pause_after_the_activation(tmp_path: Path) -> 
             await wait_until(cluster.has_converged)
             await hooks.wait(await hooks.put(Hook('acme', 'during the upgrade')))
             await compare_states(node.url)
-        await expect_refusals(NotInUse)
-        for words in ['pause'], ['drop', '--yes', '--match', 'item.tenant=down']:
-            status, text = await run_jobs(*words)
-            assert (status, 'consensual upgrade' in text) == (3, True), text
+        await expect_failed_job()
 
         await cluster.client.ask('POST', '/upgrade', timeout=120.0)
         assert await hooks.pause()

@@ -15,7 +15,7 @@ from tests.support.processes.cluster import Process, free_urls, started_cluster,
 from tests.support.processes.program import Program
 from tests.support.processes.releases import PRESENT, code_of
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 
 
 def make_old_nodes(size: int, folder: Path) -> list[Process]:
@@ -48,12 +48,12 @@ async def count_values(nodes: list[Process]) -> int:
         return await client.query('count')
 
 
-@pytest.mark.parametrize('size', [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize('size', [1, 3])
 @pytest.mark.parametrize(
     ('action', 'parameters', 'stored'),
     [
         ('send', {'kind': 'm'}, 'Electronic mail'),
-        pytest.param('book', {'period': {'hours': 2000}}, '120000', marks=pytest.mark.long),
+        ('book', {'period': {'hours': 2000}}, '120000'),
     ],
 )
 async def test_nodes_pass_an_undecodable_entry_once_its_type_accepts_it(
@@ -81,7 +81,6 @@ async def test_nodes_pass_an_undecodable_entry_once_its_type_accepts_it(
         assert await count_values(nodes) == 2
 
 
-@pytest.mark.long
 async def test_undecodable_snapshot_is_restored_once_its_type_accepts_it(tmp_path: Path) -> None:
     (node,) = nodes = make_old_nodes(1, tmp_path)
     async with started_cluster(nodes) as cluster:

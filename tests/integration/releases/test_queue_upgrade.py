@@ -52,9 +52,8 @@ async def restart(node: Process, code: Code) -> None:
     await node.start()
 
 
-@pytest.mark.parametrize(
-    ('release', 'version'), [pytest.param(4, '0.7', marks=pytest.mark.long), (5, '0.8')]
-)
+@pytest.mark.long
+@pytest.mark.parametrize(('release', 'version'), [(4, '0.7'), (5, '0.8')])
 async def test_backlog_results_and_old_workers_outlast_a_rolling_upgrade(
     release: int, version: str, tmp_path: Path
 ) -> None:

@@ -51,7 +51,10 @@ def pay(root, code, rate, directory='first'):
 
 @pytest.mark.parametrize(
     ('release', 'directory'),
-    [('0.24', 'first'), ('0.24', 'second'), (previous_release(), 'second')],
+    [
+        *(pytest.param('0.24', it, marks=pytest.mark.long) for it in ('first', 'second')),
+        (previous_release(), 'second'),
+    ],
 )
 @pytest.mark.parametrize(('rate', 'expected'), [(1, '2'), (5, 'refused')])
 def test_upgrade_after_a_kill_serves_only_without_an_edit(

@@ -58,6 +58,7 @@ def old_nodes(tmp_path):
 
 
 @pytest.mark.asyncio
+@pytest.mark.long
 async def test_states_are_equal_at_each_step(old_nodes, tmp_path):
     urls = [*old_nodes]
     async with AsyncExitStack() as stack, Client(urls, timeout=60) as client:

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from consensual import Client
+from tests.support.history import previous_release
 from tests.support.pipeline.processes import compare_states
 from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
 from tests.support.processes.program import killed_at_the_end
@@ -13,7 +14,7 @@ from tests.support.processes.releases import PRESENT, code_of
 
 @pytest.mark.asyncio
 @pytest.mark.long
-@pytest.mark.parametrize('others', ['present', '0.23'])
+@pytest.mark.parametrize('others', ['present', previous_release()])
 async def test_unreachable_newcomers_keep_no_node_out(tmp_path, others, record_property):
     code = PRESENT if others == 'present' else code_of(others)
     flags = '--heartbeat', 0.5  # so that the starts of other processes cause no election

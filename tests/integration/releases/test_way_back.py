@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from consensual.raft import RELEASE
-from tests.support.history import ROOT, package_of, read_releases, run_with
+from tests.support.history import ROOT, mark_release, package_of, read_releases, run_with
 
 PROGRAM = """
 import asyncio, sys
@@ -48,7 +48,10 @@ PROTOCOLS = {
 }
 
 
-@pytest.mark.parametrize(('version', 'protocol'), PROTOCOLS.items())
+@pytest.mark.parametrize(
+    ('version', 'protocol'),
+    [pytest.param(it, PROTOCOLS[it], marks=mark_release(it)) for it in PROTOCOLS],
+)
 def test_earlier_release_opens_the_files_until_a_later_protocol_is_activated(
     version: str, protocol: int, tmp_path: Path
 ) -> None:

@@ -16,12 +16,11 @@ import pytest
 
 from consensual.testing.free_ports import free_url
 from tests.support.brokers import Broker
-from tests.support.history import package_of
+from tests.support.history import package_of, previous_release
 from tests.support.pages import ROOT
 
 BROKERS = {'redis': 'redis-server', 'mqtt': 'mosquitto'}
 PACKAGES = {'zeromq': 'zmq', 'mqtt': 'aiomqtt'}
-WITHOUT_REPLY_TAGS = '0.13'
 
 
 class Member:
@@ -116,11 +115,11 @@ def test_five_processes_survive_the_loss_of_their_leader_and_their_broker(scheme
 
 
 @pytest.mark.skipif(sys.platform == 'win32', reason='needs Unix sockets')
-def test_hand_written_transport_connects_releases_with_and_without_reply_tags():
+def test_hand_written_transport_connects_this_release_with_the_previous_one():
     with TemporaryDirectory() as folder, ExitStack() as stack:
         members = [
             Member(stack, f'unix://n{number}{folder}/{number}', code=code)
-            for number, code in enumerate([package_of(WITHOUT_REPLY_TAGS), ROOT] * 2)
+            for number, code in enumerate([package_of(previous_release()), ROOT] * 2)
         ]
         old, new = members[:2]
         assert old.call('status')['version'] != new.call('status')['version']

@@ -1,4 +1,4 @@
-"""Clients of two releases share a lock on the key-value store, although they wait differently."""
+"""Clients of this release and the previous one share a lock on the key-value store."""
 
 import sys
 from itertools import pairwise
@@ -8,14 +8,12 @@ from typing import NamedTuple
 import pytest
 
 from tests.integration.processes.locks import lock_client
+from tests.support.history import previous_release
 from tests.support.processes.cluster import local_cluster, wait_until
 from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.processes.releases import PRESENT, code_of
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.more]
-
-EARLIER = '0.11'
-"""The last release whose waiters have no lease."""
 
 
 class Turn(NamedTuple):
@@ -50,7 +48,7 @@ async def kill_with_the_lock(program, cluster):
 
 
 async def test_clients_of_both_releases_take_turns_while_clients_and_the_leader_die(tmp_path):
-    codes = code_of(EARLIER), PRESENT
+    codes = code_of(previous_release()), PRESENT
     command = [sys.executable, lock_client.__file__]
     steady, dying = ([Program(command, environment=code) for code in codes] for _ in range(2))
     turns = []
