@@ -1,4 +1,4 @@
-# .\run-tests.ps1 [--docker] [--more | --long [--turn=NUMBER | --turn=all]] [pytest arguments]
+# .\run-tests.ps1 [--docker] [--more | --long] [--turn=NUMBER | --turn=all] [pytest arguments]
 # The twin of run-tests.sh, which describes the options.
 $ErrorActionPreference = 'Stop'
 $PSNativeCommandUseErrorActionPreference = $false # the script reads the exit status itself

@@ -30,7 +30,7 @@ STEPS = {
         'tests/unit/http',
         'tests/unit/etcd/test_grpc_port.py',
         'tests/unit/cli/demo/test_demo_live.py',
-        'tests/unit/storage',  # in `.ci/run`, the other steps have a newer SQLite
+        'tests/unit/storage',  # in `.ci/run --all`, the other steps have a newer SQLite
     ),
     'docs/guides/types.md': (
         'tests/integration/objects/test_fast_models.py',

@@ -33,31 +33,17 @@ jobs:
           python-version: ${{ matrix.python }}
           cache: pip
           cache-dependency-path: '**/requirements*.txt'
-      # `--more` runs the property tests and the simulations with further checks, so they run only there.
-      - run: >-
-          ./run-tests.sh -m 'not (long or more or hypothesis or simulated)'
-          --numprocesses=auto --dist=worksteal
+      - run: ./run-tests.sh
         env:
           PYTHON: python
       - run: ./run-tests.sh --more
         env:
           CONSENSUAL_OTHER_PYTHON: ${{ steps.other.outputs.python-path }}
           PYTHON: python
-      - run: python .ci/oldest.py
-        if: matrix.python == '3.11'
       - run: >-
           .venv/bin/python -m pytest -p tests.with_eager_tasks -m 'not long' --override-ini consensual_check_commands=false
           tests/unit/raft/node/lifecycle tests/unit/raft/node/processors tests/unit/raft/node/reads
         if: matrix.python == '3.15'
-  other-builds:
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v7
-        with:
-          persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v3
-      - run: python3 .ci/platforms.py --no-skip oldest-python free-threaded
   django:
     runs-on: ubuntu-latest
     timeout-minutes: 20
@@ -68,31 +54,3 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
       # The job `tests` skips this file, because the lock file has Django 5.
       - run: python3 .ci/platforms.py --no-skip newest -- tests/system/frameworks/test_django_tasks.py
-  other-systems:
-    runs-on: ${{ matrix.system }}
-    timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        system: [windows-latest, macos-latest]
-        python: ['3.11', '3.15']
-    env:
-      PYTHON: python
-    defaults:
-      run:
-        shell: pwsh
-    steps:
-      - uses: actions/checkout@v7
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@v7
-        with:
-          python-version: ${{ matrix.python }}
-          cache: pip
-          cache-dependency-path: '**/requirements*.txt'
-      - run: ./run-demo.ps1
-      - run: ./run-tests.ps1
-      - run: >-
-          ./run-tests.ps1
-          tests/integration/processes/test_documented_program.py
-          tests/integration/processes/test_every_system.py

@@ -29,7 +29,7 @@ async def main(cluster: Cluster[Counter]) -> None:
 """
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_type_checker_finds_wrong_arguments_and_a_forgotten_await(tmp_path: Path) -> None:
     path = tmp_path / 'counter.py'
     path.write_text(PROGRAM)
@@ -43,7 +43,7 @@ def test_type_checker_finds_wrong_arguments_and_a_forgotten_await(tmp_path: Path
     assert 'expression has type "int", variable has type "str"' in errors[2]
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_type_checker_accepts_the_examples_with_foreign_types(tmp_path: Path) -> None:
     names = 'foreign_types/foreign_parts.py', 'foreign_types/foreign_state.py'
     flags = '--strict', '--follow-imports=silent', f'--cache-dir={tmp_path}'

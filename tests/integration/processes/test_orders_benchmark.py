@@ -12,14 +12,8 @@ ORDERS = [Order(number=0, customer=5, product=7), Order(number=1, customer=5, pr
 RIGHT = Totals(bought={5: 2}, sold={7: 1, 8: 1}, parcels={0: 1, 1: 1}, jobs=0)
 
 
-@pytest.mark.parametrize(
-    'name',
-    [
-        pytest.param('consensual', marks=pytest.mark.more),
-        pytest.param('pgqueuer', marks=pytest.mark.long),
-        pytest.param('pgqueuer polling', marks=pytest.mark.long),
-    ],
-)
+@pytest.mark.long
+@pytest.mark.parametrize('name', ['consensual', 'pgqueuer', 'pgqueuer polling'])
 def test_orders_benchmark_measures_both_forms(name: str, capsys) -> None:
     if missing := SYSTEMS[name].find_missing():
         pytest.skip(f'needs: {missing}')

@@ -8,7 +8,7 @@ import pytest
 from benchmarks import queue
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_queue_benchmark_measures_both_forms(tmp_path: Path, capsys) -> None:
     options = '--systems consensual --runs 1 --seconds 0.01 --workers 2 --clients 8 --samples 3'
     assert queue.main([*options.split(), '--directory', str(tmp_path)]) == 0

@@ -60,12 +60,12 @@ def check_firing(folder: Path, histories: dict[str, list[dict[str, str]]]) -> No
     check(path)
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_alerts_fire_for_the_histories_that_they_are_meant_for() -> None:
     check(HISTORIES)
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_each_kind_of_problem_causes_an_alert(tmp_path: Path) -> None:
     page = (ROOT / 'docs/operations/troubleshooting.md').read_text('utf-8')
     cells = re.findall(r'^\| ([^|]+)', page.partition('| kind |')[2], re.MULTILINE)
@@ -75,7 +75,7 @@ def test_each_kind_of_problem_causes_an_alert(tmp_path: Path) -> None:
     check_firing(tmp_path, histories)
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_replica_that_cannot_join_does_not_hide_waiting_jobs(tmp_path: Path) -> None:
     age = 'consensual_part_queue_oldest_ready_seconds'
     ages = [series(age, 'a', '0+60x20', 'part="mails"'), series(age, 'b', '0x20', 'part="mails"')]
@@ -105,19 +105,19 @@ def check_sample_alert(folder: Path, history: list[dict[str, str]], *, fires: bo
     check(path)
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_idle_second_cluster_does_not_hide_a_hung_job(tmp_path: Path) -> None:
     history = [job_age('a', '0+15x80'), job_age('b', '0x80', job='staging')]
     check_sample_alert(tmp_path, history, fires=True)
 
 
-@pytest.mark.more
+@pytest.mark.long
 @pytest.mark.parametrize('sign', ['consensual_has_leader', 'consensual_voters'])
 def test_replica_that_cannot_join_does_not_hide_a_hung_job(sign: str, tmp_path: Path) -> None:
     history = [job_age('a', '0+15x80'), job_age('b', '0x80'), series(sign, 'b', '0x80')]
     check_sample_alert(tmp_path, history, fires=True)
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_job_that_looks_old_for_a_moment_after_an_outage_causes_no_alert(tmp_path: Path) -> None:
     check_sample_alert(tmp_path, [job_age('a', '0x60 906 0x20')], fires=False)

@@ -71,7 +71,7 @@ def test_run_on_a_busy_machine_is_marked_as_not_valid() -> None:
     assert 'not valid' not in describe_other_load(0.02)
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_directory_of_a_benchmark_may_be_relative(tmp_path: Path) -> None:
     """The processes that write the files run in another directory."""
     (tmp_path / 'files').mkdir()
@@ -138,7 +138,7 @@ def test_ratio_compares_medians_if_both_were_measured() -> None:
     assert ratio.format(ours) == 'not measured'
 
 
-@pytest.mark.more
+@pytest.mark.long
 @pytest.mark.skipif(sys.version_info < (3, 12), reason='needs sys.monitoring')
 def test_cost_of_a_lone_command_repeats_within_one_percent() -> None:
     """Its messages are a request and a reply, for the client and for each follower."""
@@ -147,21 +147,21 @@ def test_cost_of_a_lone_command_repeats_within_one_percent() -> None:
     assert first['bytecodes'] == pytest.approx(second['bytecodes'], rel=0.01)
 
 
-@pytest.mark.more
+@pytest.mark.long
 @pytest.mark.skipif(sys.version_info < (3, 12), reason='needs sys.monitoring')
 def test_cost_in_memory_counts_a_request_and_a_reply_for_each_follower() -> None:
     figures = cost.measure(cost.LOADS['enqueue'], ROOT)
     assert (figures['commands'], figures['messages']) == (1, 4)
 
 
-@pytest.mark.more
+@pytest.mark.long
 @pytest.mark.skipif(sys.version_info < (3, 12), reason='needs sys.monitoring')
 def test_cost_by_grpc_counts_calls_that_have_reached_the_store() -> None:
     load = cost.LOADS['grpc-put-deadline']._replace(callers=8, times=16)
     assert cost.measure(load, ROOT)['commands'] == 1
 
 
-@pytest.mark.more
+@pytest.mark.long
 @pytest.mark.skipif(sys.version_info < (3, 12), reason='needs sys.monitoring')
 def test_cost_of_an_order_includes_its_job() -> None:
     """One command places the order, and another one finishes its job."""
@@ -178,7 +178,7 @@ def test_benchmarks_do_not_need_pytest() -> None:
     assert (result.returncode, result.stderr) == (0, '')
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_durable_benchmark_counts_each_command_of_a_batch(tmp_path: Path) -> None:
     """The log may also get a few commands of the nodes themselves."""
     figures = workers.run('durable', 'closed64', 640, tmp_path)
@@ -199,7 +199,7 @@ def run_memory_benchmark(*options: str | Path) -> subprocess.CompletedProcess[st
     )
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_memory_benchmark_prints_the_published_steps() -> None:
     """Each has a CPU time and an elapsed time."""
     result = run_memory_benchmark()
@@ -210,7 +210,7 @@ def test_memory_benchmark_prints_the_published_steps() -> None:
     assert steps == row.findall(plot.RESULTS.read_text(encoding='utf-8'))
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_memory_benchmark_refuses_a_directory_without_the_original(tmp_path: Path) -> None:
     """Otherwise it would publish this library's figures as those of 0.2.3."""
     result = run_memory_benchmark('--original', tmp_path)

@@ -11,6 +11,8 @@ import yaml
 from consensual import __version__
 from tests.integration.mutants.__main__ import ALL
 
+pytestmark = pytest.mark.every_turn
+
 ROOT = Path(__file__).parents[3]
 GUIDES = 'CONTRIBUTING.md', 'tests/README.md', 'docs/internals/releases.md'
 PAGES = *GUIDES, '.github/SECURITY.md', '.github/CODE_OF_CONDUCT.md'
@@ -73,15 +75,19 @@ def test_ci_runs_the_test_script_on_all_supported_versions() -> None:
     assert re.findall(r'Python :: (3\.\d+)', '\n'.join(project['classifiers'])) == versions
 
 
-@pytest.mark.parametrize('name', ['ci.yml', 'newest.yml'])
-def test_workflow_leaves_out_of_the_first_tier_what_more_runs(name: str) -> None:
-    """It selects the same tests as `.ci/run`."""
+def test_workflows_run_every_case_of_the_first_tier() -> None:
+    """Only a run with all cases of `--more` may leave out those that `--more` repeats."""
     script = (ROOT / '.ci' / 'run').read_text(encoding='utf-8')
     (selection,) = re.findall(r"\./run-tests\.sh -m '.*'", script)
-    steps = load_yaml(ROOT / '.github' / 'workflows' / name)['jobs']['tests']['steps']
-    first_tier, more = (step['run'] for step in steps if 'run-tests.sh' in step.get('run', ''))
+
+    def find_runs(name: str) -> list[str]:
+        steps = load_yaml(ROOT / '.github' / 'workflows' / name)['jobs']['tests']['steps']
+        return [step['run'] for step in steps if 'run-tests.sh' in step.get('run', '')]
+
+    assert find_runs('ci.yml') == ['./run-tests.sh', './run-tests.sh --more']
+    first_tier, more = find_runs('newest.yml')
     assert first_tier.startswith(selection)
-    assert more == './run-tests.sh --more'
+    assert more == './run-tests.sh --more --turn=all'
 
 
 @pytest.mark.parametrize('name', ['ci.yml', 'newest.yml'])

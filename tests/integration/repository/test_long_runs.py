@@ -1,4 +1,4 @@
-"""In `./run-tests.sh --long`, cases take turns, and failures are shown at once and repeatable."""
+"""With `--more` and `--long`, cases take turns. Failures are shown at once, and are repeatable."""
 
 import re
 from collections import Counter
@@ -27,6 +27,13 @@ def test_pair(store): pass
 
 @pytest.mark.parametrize('seed', range(3))
 def test_short(seed): pass
+
+@pytest.mark.parametrize('seed', range(2))
+def test_short_pair(seed): pass
+
+@pytest.mark.every_turn
+@pytest.mark.parametrize('seed', range(3))
+def test_table(seed): pass
 """
 OUTCOMES = """
 import pytest
@@ -54,7 +61,7 @@ settings.register_profile('long', max_examples=321, database=None, print_blob=Fa
 
 
 def run_pytest(folder: Path, source: str, *arguments: str) -> str:
-    settings = '[pytest]\nmarkers = long\ntestpaths = test_it.py\n'
+    settings = '[pytest]\nmarkers =\n  long\n  every_turn\ntestpaths = test_it.py\n'
     (folder / 'pytest.ini').write_text(settings, encoding='utf-8')
     (folder / 'test_it.py').write_text(source, encoding='utf-8')
     plugins = '-p', 'tests.support.turns', '-p', 'tests.support.progress'
@@ -68,11 +75,18 @@ def run_cases(folder: Path, *arguments: str) -> list[str]:
     )
 
 
-def test_each_turn_runs_every_function_and_consecutive_turns_run_every_case(tmp_path):
-    turns = [run_cases(tmp_path, f'--turn={turn}') for turn in range(2974, 2974 + TURNS)]
+@pytest.mark.parametrize(
+    ('options', 'others'),
+    [([], {'short': 3, 'short_pair': 2}), (['--all-in-turns'], {'short': 1, 'short_pair': 1})],
+    ids=['long', 'more'],
+)
+def test_each_turn_runs_every_function_and_consecutive_turns_run_every_case(
+    options, others, tmp_path
+):
+    turns = [run_cases(tmp_path, f'--turn={turn}', *options) for turn in range(2974, 2974 + TURNS)]
     for cases in turns:
         counts = Counter(case.partition('[')[0] for case in cases)
-        assert counts == {'many': 10, 'few': 1, 'pair': 2, 'short': 3}
+        assert counts == {'many': 10, 'few': 1, 'pair': 2, 'table': 3, **others}
         assert {case[-2] for case in cases[:10]} == {'a', 'b'}
     assert {case for cases in turns for case in cases} == set(run_cases(tmp_path))
 

@@ -19,6 +19,8 @@ from consensual.testing import SimulatedNode, Simulation
 from consensual.testing.simulation.simulated_client import SimulatedClient
 from tests.support.pages import BLOCK, ROOT
 
+pytestmark = pytest.mark.every_turn
+
 DOCS = ROOT / 'docs'
 PAGES = [*DOCS.rglob('*.md'), *ROOT.glob('*.md'), ROOT / 'examples' / 'README.md']
 MODULES = [*(ROOT / 'consensual').rglob('*.py'), *(ROOT / 'examples').rglob('*.py')]

@@ -24,7 +24,7 @@ async def put(numbers: Queue[int]) -> None:
 """Shows that pyright has found the types of the package."""
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_pyright_accepts_the_programs_that_users_copy_first(tmp_path: Path) -> None:
     for page in PAGES:
         folder = tmp_path / page.stem
