@@ -297,3 +297,22 @@ def test_bars_of_the_plot_are_proportional_to_the_medians() -> None:
         '| consensual, work | 500 (1 to 900) |\n| Redis | 2,000 (1 to 9,000) |\n'
     )
     assert re.findall(r'width="(\d+)"', drawn) == ['40', '160']
+
+
+@pytest.mark.long
+@pytest.mark.parametrize('form', ['served', 'embedded'])
+def test_scale_benchmark_prints_a_row_for_each_step(tmp_path: Path, form: str) -> None:
+    result = subprocess.run(
+        [
+            *(sys.executable, '-m', 'benchmarks', 'scale', '--shares', '0.002'),
+            *('--forms', form, '--seconds', '1', '--directory', tmp_path),
+        ],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=LIMIT,
+        check=False,
+    )
+    rows = [line.split(' | ') for line in result.stdout.splitlines() if line.startswith('| ')]
+    assert len(rows) == 1 + 6, result.stderr
+    assert all(float(memory) > 0 for *_, memory, _, _ in rows[1:])

@@ -13,6 +13,7 @@ from consensual.cli.serve import main
 
 async def print_loop(*_):
     assert gc.isenabled(), 'the start has left the garbage collector paused'
+    assert gc.callbacks, 'nothing limits the pauses of the garbage collector'
     print(type(asyncio.get_running_loop()).__module__.partition('.')[0])
     return 0
 
