@@ -44,6 +44,7 @@ NOTHING = Edit(
 
 
 @pytest.mark.parametrize('mutant', [*MUTANTS, *BY_TESTS], ids=lambda mutant: mutant.name)
+@pytest.mark.every_turn
 def test_mutant_fits_the_source(mutant: Mutant) -> None:
     for edit in mutant.edits:
         source = (PACKAGE / 'raft' / edit.file).read_text('utf-8')
@@ -58,6 +59,7 @@ def test_names_of_mutants_are_unique() -> None:
 
 
 @pytest.mark.parametrize('mutant', BY_TESTS, ids=lambda mutant: mutant.name)
+@pytest.mark.every_turn
 def test_mutant_that_the_simulator_does_not_kill_has_a_test(mutant: Mutant) -> None:
     path, name = mutant.killed_by
     assert f'def {name}(' in (PACKAGE.parent / path).read_text('utf-8')
