@@ -10,6 +10,8 @@ from consensual.testing import Simulation
 from tests.support.objects.clusters import use_protocol
 
 DAY = 60.0
+UPTIME = 3
+"""Seconds with a leader after each restart. The elections do not count towards the day."""
 
 
 @contextmanager
@@ -34,7 +36,7 @@ def restart(cluster, *nodes):
     for node in nodes:
         node.restart()
         cluster.run_until(lambda: cluster.leader is not None)
-        cluster.run(3)
+        cluster.run(UPTIME)
 
 
 def find_protocols(cluster):
@@ -44,11 +46,11 @@ def find_protocols(cluster):
 @pytest.mark.parametrize('size', [1, 3])
 def test_idle_cluster_that_restarts_all_the_time_activates_the_protocol_version(monkeypatch, size):
     with upgraded_cluster(monkeypatch, size) as cluster:
-        began_at = cluster.now
-        while cluster.now < began_at + 0.7 * DAY:
+        rounds = round(0.7 * DAY / (size * UPTIME))
+        for _ in range(rounds):
             restart(cluster, *cluster)
         assert find_protocols(cluster) == {RELEASE - 1}
-        while cluster.now < began_at + 1.5 * DAY:
+        for _ in range(rounds):
             restart(cluster, *cluster)
         assert find_protocols(cluster) == {RELEASE}
 
