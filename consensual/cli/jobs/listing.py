@@ -16,7 +16,7 @@ from consensual.cli.jobs.queues import (
     fetch_current,
     find_queues,
 )
-from consensual.cli.rest_client import DONE, RequestError, RestClient
+from consensual.cli.rest_client import DONE, Denied, RequestError, RestClient
 from consensual.cli.terminal import printable, printable_json, progress
 from consensual.raft.overview import format_duration
 
@@ -40,7 +40,8 @@ async def list_queues(client: RestClient, options: argparse.Namespace) -> int:
         is_paused = summary.get('is_paused', False)
         row = {'queue': queue.name} | summary['sizes'] | {'paused': is_paused}
         if queue.is_of_cron:  # not on lines of their own, because scripts expect a queue on each
-            row['schedules'] = await queue.read_schedules()
+            with suppress(Denied):  # a proxy may hide the query
+                row['schedules'] = await queue.read_schedules()
         rows.append(row)
     if not rows:
         note(NO_QUEUE_YET)

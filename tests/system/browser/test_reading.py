@@ -51,6 +51,25 @@ async def test_problems_are_set_apart(browser: Chrome) -> None:
         assert second['top'] > first['bottom']
 
 
+async def test_rare_status_comes_first_and_a_heading_sorts_the_queues(browser: Chrome) -> None:
+    idle = {'ready': 0, 'delayed': 0, 'taken': 0, 'failed': 0, 'queue_oldest_ready_seconds': 0}
+    queues = [
+        idle | {'name': 'a', 'ready': 900, 'taken': 1, 'queue_oldest_ready_seconds': 300},
+        idle | {'name': 'b', 'ready': 1, 'queue_oldest_ready_seconds': 300},
+        idle | {'name': 'c', 'ready': 2, 'queue_oldest_ready_seconds': 300},
+        idle | {'name': 'd', 'taken': 1, 'queue_oldest_running_seconds': 7200},
+        idle | {'name': 'e', 'failed': 1},
+    ]
+    read_rows = 'all(".queue").map(({ cells: [a, b] }) => `${a.textContent} ${b.textContent}`)'
+    async with dashboard(browser, 'a') as (_, proxy):
+        proxy.fault = with_state(queues=[{'queue_paused': 0} | it for it in queues])
+        await until(lambda: text(browser, '.queue'))
+        rows = await evaluate(browser, read_rows)
+        assert rows == ['e failed jobs', 'd long run', 'b no worker', 'c no worker', 'a ']
+        await evaluate(browser, 'all("#queue-table thead button")[1].click()')
+        assert [row[0] for row in await evaluate(browser, read_rows)] == list('acbde')
+
+
 async def test_only_the_last_copy_is_confirmed_and_only_for_a_moment(browser: Chrome) -> None:
     copy_two = """(async () => {
       navigator.clipboard.writeText = async () => {};

@@ -18,7 +18,7 @@ from consensual.store import queue as named_queue
 from consensual.testing.free_ports import free_url
 from tests.support.http.served_cluster import consensual
 from tests.support.objects.clusters import use_protocol
-from tests.support.objects.job_steps import fail_next
+from tests.support.objects.job_steps import fail_next, keep_result
 from tests.support.objects.workers import echo, working
 from tests.support.waiting import until
 
@@ -212,6 +212,13 @@ async def test_advice_of_a_problem_works_when_pasted(serve, monkeypatch, arrange
         [command] = (it for it in commands_in(text) if f'jobs {action} ' in it)
         await paste(command)
         await until(is_gone)
+
+
+async def test_quota_that_results_fill_advises_no_change_of_jobs(serve):
+    async with serve(quota=1_000_000) as (cluster, run, _):
+        await keep_result(cluster.queue('reports'), 520_000)
+        text = await run('status')
+    assert ('The kept results of reports' in text, commands_in(text)) == (True, [])
 
 
 async def test_queues_without_a_worker_get_one_line_until_they_have_one(serve, monkeypatch):

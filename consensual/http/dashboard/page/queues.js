@@ -7,6 +7,7 @@ import { add, setText } from './words.js';
 const FIRST_ROWS = 12;
 const MORE_ROWS = 100;
 const LONG_RUN = 600; // seconds after which a running job is pointed out
+const LONG_WAIT = 60; // seconds after which a ready job is pointed out if none is running
 const STATES = ['ready', 'delayed', 'taken', 'failed'];
 const COUNTERS = ['finished', 'retried', 'postponed'];
 
@@ -126,8 +127,11 @@ export class Queues {
   }
 }
 
-function statusOf({ failed, problem, queue_paused: isPaused, queue_oldest_running_seconds: longestRun }) {
-  return [failed > 0 && 'failed jobs', PROBLEMS[problem] ?? problem, longestRun > LONG_RUN && 'long run', isPaused && 'paused'].filter(Boolean);
+function statusOf(queue) {
+  const isUnserved = queue.taken === 0 && queue.queue_oldest_ready_seconds > LONG_WAIT;
+  const problem = PROBLEMS[queue.problem] ?? queue.problem ?? (isUnserved && 'no worker');
+  const isLongRun = queue.queue_oldest_running_seconds > LONG_RUN;
+  return [queue.failed > 0 && 'failed jobs', problem, isLongRun && 'long run', queue.queue_paused && 'paused'].filter(Boolean);
 }
 
 class Row {
@@ -175,7 +179,7 @@ class Details {
 
   draw(queue, state, node) {
     const tables = Object.entries(state.jobs ?? {}).filter(([, [, rows]]) => rows.length);
-    setMessage(this.note, explain(queue, tables.length > 0));
+    setMessage(this.note, state.jobs ? explain(queue, tables.length > 0) : 'This node could not list the jobs.');
     keepChildren(this.tables, tables.map(([title]) => title), () => ({ element: add('table', this.tablesElement, 'listing') }));
     for (const [title, [count, rows]] of tables) {
       drawRows(this.tables.get(title).element, count > rows.length ? `${title} (${rows.length} of ${number(count)})` : title, rows);
@@ -200,6 +204,7 @@ class Details {
 function explain(queue, hasTables) {
   if (queue.queue_paused) return 'This queue is paused: no job starts until you resume it.';
   if (PROBLEMS[queue.problem] === 'no worker') return 'No worker has ever finished a job of this queue. Check its name, or start a worker.';
+  if (statusOf(queue).includes('no worker')) return 'Jobs are waiting, but none is running. Check that a worker is up.';
   return hasTables ? '' : 'No job is failed, running or delayed.';
 }
 
