@@ -14,7 +14,7 @@ from tests.support.processes.cluster import Process, free_urls, started_cluster,
 from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.processes.releases import PRESENT, code_of
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 
 
 async def test_jobs_in_flight_outlast_kills_a_rollback_and_the_activation(tmp_path: Path) -> None:

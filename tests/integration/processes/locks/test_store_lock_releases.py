@@ -13,7 +13,7 @@ from tests.support.processes.cluster import local_cluster, wait_until
 from tests.support.processes.program import Program, killed_at_the_end
 from tests.support.processes.releases import PRESENT, code_of
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.more]
+pytestmark = [pytest.mark.asyncio, pytest.mark.long]
 
 
 class Turn(NamedTuple):
