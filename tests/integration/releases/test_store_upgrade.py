@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from consensual import Client, NotInUse, retry_temporary
+from consensual import Client, NotInUse, UnknownAction, retry_temporary
 from tests.support.history import previous_release
 from tests.support.pipeline.processes import compare_states
 from tests.support.processes.cluster import Process, free_urls, started_cluster, wait_until
@@ -32,7 +32,8 @@ async def test_jobs_wait_until_all_nodes_run_a_store_of_either_release(
     async def expect_only_keys() -> None:
         await client.transact(lambda: sell(with_job=False))
         for call in lambda: mails.put('bob'), lambda: client.transact(lambda: sell(with_job=True)):
-            with pytest.raises(NotInUse, match='consensual upgrade'):
+            # A `KeyValueStore` does not know the command, and a `Store` must not use it yet.
+            with pytest.raises((UnknownAction, NotInUse), match=r'state=consensual\.Store\(\)'):
                 await retry_temporary(call)
 
     async def restart(node: Process, code: Code, flags: tuple[str, str]) -> None:
