@@ -143,8 +143,9 @@ async def test_call_that_is_kept_for_later_is_not_dropped(client):
 
     async def defer():
         later.append(keys.set('a', 1))
+        return ['a']
 
-    await client.transact(defer)
+    assert await client.transact(defer) == ['a']
     await later.pop()
     assert await keys.get('a') == 1
 
