@@ -15,6 +15,7 @@ pytestmark = in_virtual_time
 SAMPLES = tomllib.loads(Path(__file__).with_name('packets.toml').read_text(encoding='utf-8'))
 
 
+@pytest.mark.every_turn
 @pytest.mark.parametrize('release', SAMPLES)
 async def test_frozen_packets_get_the_frozen_answers(release):
     async with Network() as network:
