@@ -7,6 +7,7 @@ import pytest
 
 from consensual.raft import Node, Problem
 from consensual.raft.admin.duties import log_problems
+from consensual.raft.overview import group_problems
 from consensual.storage import MemoryStorage
 from tests.support.cluster import NodeCluster, urls_of
 from tests.support.marks import in_virtual_time, needs_virtual_time
@@ -299,3 +300,13 @@ async def test_each_outage_is_reported(caplog: pytest.LogCaptureFixture) -> None
             assert waits_in(caplog) == [waits_for('bc', 'the link is cut')]
             cluster.network.heal()
             await asyncio.sleep(10)
+
+
+async def test_voter_that_several_nodes_do_not_list_is_one_problem() -> None:
+    async with NodeCluster('', heartbeat=1) as cluster:
+        await grow(cluster)
+        await asyncio.sleep(10)
+        grouped = group_problems(it for name in 'ab' for it in cluster[name].problems())
+    assert [it.text for it in grouped] == [
+        '2 nodes do not have the voter c among their peers: a, b.'
+    ]
