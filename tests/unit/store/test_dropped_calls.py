@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import weakref
 from contextlib import suppress
 from functools import partial, wraps
 
@@ -157,3 +158,23 @@ def test_watched_method_is_a_coroutine_function_but_its_plain_wrapper_is_not(met
     """Libraries such as tenacity choose by this whether to await a call."""
     assert inspect.iscoroutinefunction(method)
     assert not inspect.iscoroutinefunction(wraps(method)(lambda: None))
+
+
+@on_store()
+async def test_task_that_outlives_its_transaction_keeps_none_of_its_calls(client):
+    has_ended = asyncio.Event()
+
+    async def count_later():
+        await has_ended.wait()
+        call = client.queue('mails').sizes()
+        await call
+        find_call = weakref.ref(call)
+        del call
+        return find_call()
+
+    async def start():
+        return asyncio.create_task(count_later())
+
+    task = await client.transact(start)
+    has_ended.set()
+    assert await task is None

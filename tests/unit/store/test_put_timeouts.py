@@ -1,6 +1,7 @@
 """In an outage, a store's `put` fails like its other writes. It still waits for room."""
 
 import asyncio
+from math import inf
 
 import pytest
 
@@ -53,13 +54,37 @@ def test_all_puts_raise_within_about_two_timeouts_and_add_nothing(simulation, pu
 
 
 def test_put_outlasts_a_short_outage_even_after_a_long_one(simulation):
-    node, client = simulation.leader, simulation.client(timeout=10)
+    node, client = simulation.leader, simulation.client(timeout=20)  # an election takes 10 s
     mails = client.queue('mails', int)
     node.crash()
     with pytest.raises(NoLeader, match=r'mails\.put'):
         client.call(mails.put(1)).result()
     call = client.call(mails.put(2))
     simulation.run(2)
+    node.restart()
+    assert call.result() == 1
+
+
+@pytest.mark.parametrize('seed', [1, 2, 3])
+def test_lone_put_fails_after_one_timeout_on_a_node_without_a_majority(seed):
+    with simulate(seed=seed, heartbeat=0.1) as simulation:
+        leader, *followers = simulation.start_cluster(3)
+        client = simulation.client(timeout=5)
+        client.call(client.keyspace('').set('a', 1)).result()
+        for follower in followers:
+            follower.crash()
+        simulation.run_until(lambda: leader is not simulation.leader)
+        began_at = simulation.now
+        with pytest.raises(NoLeader):
+            client.call(client.queue('mails').put(1)).result()
+        assert simulation.now - began_at == pytest.approx(5, abs=0.5)
+
+
+def test_put_with_an_infinite_timeout_waits_through_an_outage(simulation):
+    node, client = simulation.leader, simulation.client(timeout=TIMEOUT)
+    node.crash()
+    call = client.call(with_timeout(client.queue('mails', int).put, inf)(1))
+    simulation.run(10 * TIMEOUT)
     node.restart()
     assert call.result() == 1
 

@@ -140,6 +140,24 @@ async def test_lone_set_refuses_what_may_be_a_move_or_a_copy(client, name, key):
     assert await it.raw.get(f'{name}/new') in (NARROW, [NARROW])
 
 
+@pytest.mark.parametrize('is_move', [True, False])
+@with_client
+async def test_edit_through_another_type_is_refused_only_if_it_would_undo_a_move(client, is_move):
+    it = await open_keyspaces(client)
+
+    async def edit() -> None:
+        await (rename if is_move else copy)(it)
+        await it.raw.set('users/bob', await it.raw.get('users/bob') | {'age': 1})
+
+    if is_move:
+        with pytest.raises(InvalidParameters, match=r"\['secret'\].*another transaction"):
+            await client.transact(edit)
+    else:
+        await client.transact(edit)
+    bob = None if is_move else NARROW | {'age': 1}
+    assert await it.raw.get_many(['users/ann', 'users/bob']) == [WHOLE, bob]
+
+
 @with_client
 async def test_move_that_was_not_committed_gives_its_key_no_fields(client):
     it = await open_keyspaces(client)
