@@ -32,14 +32,15 @@ def write_parts(version: str, form: str, folder: Path) -> None:
     The folder also gets `office.py`, because a node refuses to replay its log with an edited class.
     """
     code, data = package_of(version), folder / 'data'
-    at_the_end = run_office(code, data, *FORMS[form], 'look')['look']
+    folder.mkdir()
+    office = Path(copy(OFFICE, folder))
+    at_the_end = run_office(code, data, *FORMS[form], 'look', office=office)['look']
     with TemporaryDirectory() as name:
-        seen = run_office(code, copytree(data, Path(name, 'copy')), *READING)
+        seen = run_office(code, copytree(data, Path(name, 'copy')), *READING, office=office)
     assert seen['trail']
     assert seen['look'] == at_the_end
     assert (seen['look']['is locked'], seen['go_on']['is locked']) == (True, False)
     (folder / 'seen.json').write_text(json.dumps(seen), encoding='utf-8')
-    copy(OFFICE, folder)
 
 
 def archive_of(version: str) -> Path:
