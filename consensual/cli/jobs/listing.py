@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any
 
+from msgspec import ValidationError
+
 from consensual.cli.admin import print_json
 from consensual.cli.jobs.filters import Job, JobFilter
 from consensual.cli.jobs.queues import (
@@ -40,7 +42,7 @@ async def list_queues(client: RestClient, options: argparse.Namespace) -> int:
         is_paused = summary.get('is_paused', False)
         row = {'queue': queue.name} | summary['sizes'] | {'paused': is_paused}
         if queue.is_of_cron:  # not on lines of their own, because scripts expect a queue on each
-            with suppress(Denied):  # a proxy may hide the query
+            with suppress(Denied, ValidationError):  # a proxy may hide the query
                 row['schedules'] = await queue.read_schedules()
         rows.append(row)
     if not rows:

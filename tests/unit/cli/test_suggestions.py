@@ -45,6 +45,7 @@ PREFIX = '`kv range PREFIX` lists the keys with a prefix'
         ('--node secret status', '', f'{UNKNOWN} --node; put options at the end'),
         ('kv --text get a', 'kv', f'{UNKNOWN} --text; put options at the end'),
         ('serve --inline-writes', 'serve', f'--inline-writes {REMOVED}'),
+        ('jobs list mails', 'jobs list', f'{UNKNOWN} mails; did you mean `--queue mails`?'),
         ('probe now', 'probe', f'{UNKNOWN} now'),
         ('probe \x1b[2J', 'probe', rf'{UNKNOWN} \x1b[2J'),
         ('kv get', 'kv get', 'the following arguments are required: KEY'),

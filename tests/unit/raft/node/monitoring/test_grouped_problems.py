@@ -30,6 +30,10 @@ def idle(name, advice='Start one.', summary='queues have no worker'):
             [idle('a', summary=''), idle('a'), idle('b'), idle('b', summary='')],
             ['2 queues have no worker: a, b. Start one.'],
         ),
+        (
+            [Problem('stock', f'{name} is out.', 'Buy it.') for name in 'abcdefg'],
+            [' '.join(f'{name} is out.' for name in 'abcdefg') + ' Buy it.'],
+        ),
         (  # only nodes of the previous release
             [idle(name, summary='') for name in 'abcdefg'],
             [' '.join(f'{name}: Jobs wait.' for name in 'abcde') + ' And 2 more. Start one.'],
@@ -43,8 +47,13 @@ def test_each_cause_gets_one_line_and_the_cluster_comes_first(problems, lines):
 def test_options_are_added_to_our_commands_but_not_to_the_text():
     text = '`consensual jobs drop --all`'
     advice = 'Run `consensual jobs list`, or `consensual call a.resume --node B`.'
-    [problem] = group_problems([Problem('own', text, advice)], r'--node \1')
+    [problem] = group_problems([Problem('no_worker', text, advice)], r'--node \1')
     assert (problem.text, problem.advice) == (text, advice.replace('list', r'list --node \1'))
+
+
+def test_advice_of_an_application_gets_no_options():
+    own = Problem('stock', 'An order is bad.', "Look at 'x `consensual jobs drop --all` y'.")
+    assert group_problems([own], '--node B') == [own]
 
 
 @pytest.mark.asyncio
