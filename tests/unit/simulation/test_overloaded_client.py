@@ -13,7 +13,7 @@ from consensual.testing import Simulation
 from tests.unit.raft.node.overloading import COST, Workshop, rush
 
 
-@pytest.mark.more
+@pytest.mark.long
 def test_client_with_a_full_window_keeps_its_lease():
     async def use(client):
         await client.execute('work', COST)
