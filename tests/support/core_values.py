@@ -6,8 +6,10 @@ gets a new one: the first incarnation of node a is 'a1', the second one is 'a2'.
 
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from consensual.raft.core.configuration import Address, Configuration, Member
-from consensual.raft.core.effects import HardState, Stored
+from consensual.raft.core.effects import HardState, Stored, write_origin
 from consensual.raft.core.log import Command, Entry, Reconfiguration
 from consensual.raft.core.messages import (
     AppendEntries,
@@ -90,6 +92,12 @@ def log_of(
         )
         for index, term in enumerate(terms, 1)
     ]
+
+
+def with_origin(hard_state: HardState, origin: float) -> HardState:
+    """Return the hard state of a node whose cluster's clock showed 0 at that Unix time."""
+    text = write_origin(origin, hard_state.current_term, hard_state.incarnation)
+    return replace(hard_state, clock_origin=text)
 
 
 def stored(

@@ -110,6 +110,16 @@ def test_date_that_is_set_just_before_a_write_and_a_restart_is_no_outage():
         assert node.call(list_codes(node)).result() == ['new']
 
 
+def test_date_that_is_set_just_before_a_clean_stop_is_no_outage():
+    with simulate() as simulation:
+        (node,) = simulation.start_cluster(1)
+        node.call(codes_of(node).set('new', 'secret', ttl=60)).result()
+        simulation.run(0.1)
+        simulation.set_date(datetime(2031, 1, 1, tzinfo=UTC))
+        restart_all(simulation, [node], end=stop)
+        assert node.call(list_codes(node)).result() == ['new']
+
+
 @pytest.mark.parametrize(('end', 'uptime'), [(stop, 45), (crash, 70)])
 @pytest.mark.parametrize('lifetime', [{'ttl': 150}, {'lease': 1}], ids=['key', 'lease'])
 def test_idle_node_without_a_date_keeps_its_running_time(end, uptime, lifetime):
