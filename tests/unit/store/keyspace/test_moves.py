@@ -85,6 +85,11 @@ async def rename_twice(it):
     await it.users.delete('bob')
 
 
+async def rename_and_redirect(it):
+    await rename(it)
+    await it.raw.set('users/ann', {'see': 'bob'})
+
+
 async def move_a_member(it):
     team = await it.teams.get('a')
     await it.teams.set('b', [team.pop()])
@@ -108,6 +113,7 @@ async def move_a_deep_copy(it):
         (delete_first, {'users/ann': None, 'users/bob': WHOLE}),
         (clear_first, {'users/ann': None, 'users/bob': WHOLE}),
         (rename_twice, {'users/ann': None, 'users/cid': WHOLE}),
+        (rename_and_redirect, {'users/ann': {'see': 'bob'}, 'users/bob': WHOLE}),
         (move_a_member, {'teams/a': [], 'teams/b': [WHOLE]}),
         (move_a_deep_copy, {'users/ann': None, 'users/bob': NARROW}),
     ],
@@ -187,3 +193,83 @@ async def test_moved_record_keeps_its_ttl(client):
     assert await it.raw.get('users/bob') == WHOLE
     await asyncio.sleep(7)
     assert await it.raw.get('users/bob') is None
+
+
+def member(name, secret=None):
+    return {'name': name, 'secret': secret or name}
+
+
+async def read_member_of_changed_team(client, before, after):
+    """Return the keyspaces, and the second member that the team had before its change."""
+    it = await open_keyspaces(client)
+    await put(client, 'teams/a', before)
+    profile = (await it.teams.get('a'))[1]
+    await put(client, 'teams/a', after)
+    return it, profile
+
+
+async def remove_and_publish(it, index, profile):
+    team = await it.teams.get('a')
+    if index is not None:
+        del team[index]
+    await it.teams.set('a', team)
+    await it.teams.set('b', [profile])
+
+
+@pytest.mark.parametrize(
+    ('team', 'removed', 'expected'),
+    [
+        pytest.param([member('bob'), member('cid')], 0, member('bob'), id='moved'),
+        pytest.param([member('bob'), member('bob')], 0, member('bob'), id='one of twins moved'),
+        pytest.param([member('bob'), member('cid')], 1, {'name': 'bob'}, id='another removed'),
+        pytest.param([member('bob')], None, {'name': 'bob'}, id='copied'),
+        pytest.param([member('bob', 'new')], None, {'name': 'bob'}, id='changed and copied'),
+        pytest.param([{'name': 'bob'}], None, {'name': 'bob'}, id='purged and copied'),
+    ],
+)
+@with_client
+async def test_member_of_an_earlier_read_is_recognised_at_its_new_index(
+    client, team, removed, expected
+):
+    it, bob = await read_member_of_changed_team(client, [member('ann'), member('bob')], team)
+    await client.transact(remove_and_publish, it, removed, bob)
+    assert await it.raw.get('teams/b') == [expected]
+
+
+@with_client
+async def test_changed_member_of_an_earlier_read_is_refused_if_it_may_have_moved(client):
+    team = [member('bob', 'new')]
+    it, bob = await read_member_of_changed_team(client, [member('ann'), member('bob')], team)
+    with pytest.raises(InvalidParameters, match=r"\['secret'\].*inside the transaction"):
+        await client.transact(remove_and_publish, it, 0, bob)
+    assert await it.raw.get_many(['teams/a', 'teams/b']) == [team, None]
+
+
+@with_client
+async def test_one_of_equal_members_moves_without_a_second_read(client):
+    it = await open_keyspaces(client)
+    await put(client, 'teams/a', [WHOLE, WHOLE])
+    team = await it.teams.get('a')
+
+    async def split():
+        await it.teams.set('a', team[:1])
+        await it.teams.set('b', team[1:])
+
+    await client.transact(split)
+    assert await it.raw.get_many(['teams/a', 'teams/b']) == [[WHOLE], [WHOLE]]
+
+
+@pytest.mark.parametrize('is_deleted', [True, False])
+@with_client
+async def test_read_of_a_moved_record_through_another_type_is_refused(client, is_deleted):
+    it = await open_keyspaces(client)
+
+    async def move_on():
+        await rename(it)
+        await it.raw.set('users/cid', await it.raw.get('users/bob'))
+        if is_deleted:
+            await it.raw.delete('users/bob')
+
+    with pytest.raises(InvalidParameters, match=r"\['secret'\].*another transaction"):
+        await client.transact(move_on)
+    assert await it.raw.items('users/') == [('users/ann', WHOLE)]
