@@ -125,3 +125,19 @@ async def test_reads_of_different_revisions_share_nothing(client):
         return await keys.get('a')
 
     assert await asyncio.gather(client.transact(read_earlier), read_later()) == [1, 2]
+
+
+def test_cancelled_read_does_not_prolong_the_timeout_of_the_others():
+    async def read():
+        clock = asyncio.get_running_loop().time
+        began_at = clock()
+        keys = client.keyspace('k/', str)
+        calls = asyncio.wait_for(keys.get('a'), 4), asyncio.wait_for(keys.get('b'), 20)
+        errors = await asyncio.gather(*calls, return_exceptions=True)
+        return list(map(type, errors)), round(clock() - began_at)
+
+    with simulate(heartbeat=1) as simulation:
+        [node] = simulation.start_cluster(1)
+        client = simulation.client(timeout=5)
+        node.crash()
+        assert client.call(read()).result() == ([TimeoutError, NoLeader], 5)
