@@ -31,7 +31,7 @@ def idle(name, advice='Start one.', summary='queues have no worker'):
             ['2 queues have no worker: a, b. Start one.'],
         ),
         (
-            [Problem('stock', f'{name} is out.', 'Buy it.') for name in 'abcdefg'],
+            [Problem('schedule_stock', f'{name} is out.', 'Buy it.') for name in 'abcdefg'],
             [' '.join(f'{name} is out.' for name in 'abcdefg') + ' Buy it.'],
         ),
         (  # only nodes of the previous release
