@@ -273,3 +273,65 @@ async def test_read_of_a_moved_record_through_another_type_is_refused(client, is
     with pytest.raises(InvalidParameters, match=r"\['secret'\].*another transaction"):
         await client.transact(move_on)
     assert await it.raw.items('users/') == [('users/ann', WHOLE)]
+
+
+@with_client
+async def test_member_that_another_type_has_added_in_the_transaction_moves(client):
+    it = await open_keyspaces(client)
+
+    async def add_and_move():
+        await it.teams.get('a')
+        await it.raw.set('teams/a', [WHOLE, member('bob')])
+        team = await it.teams.get('a')
+        await it.teams.set('b', [team.pop()])
+        await it.teams.set('a', team)
+
+    await client.transact(add_and_move)
+    assert await it.raw.get_many(['teams/a', 'teams/b']) == [[WHOLE], [member('bob')]]
+
+
+@with_client
+async def test_move_is_refused_if_another_type_stores_its_fields_in_the_deleted_key(client):
+    it = await open_keyspaces(client)
+
+    async def start_afresh():
+        await rename(it)
+        await it.raw.set('users/ann', WHOLE)
+
+    with pytest.raises(InvalidParameters, match=r"\['secret'\].*one type"):
+        await client.transact(start_afresh)
+    assert await it.raw.get('users/bob') is None
+
+
+@with_client
+async def test_copy_is_no_move_if_a_removed_member_contains_an_equal_record(client):
+    it = await open_keyspaces(client)
+    threads = client.keyspace('threads/', list[Comment])
+    await put(client, 'threads/a', [{'author': WHOLE, 'id': 0}, {'author': WHOLE, 'id': 1}])
+    first, _ = await threads.get('a')
+
+    async def remove_last_and_publish_first():
+        await threads.set('a', (await threads.get('a'))[:1])
+        await threads.set('b', [first])
+
+    await client.transact(remove_last_and_publish_first)
+    assert await it.raw.get('threads/b') == [{'author': NARROW}]
+
+
+@with_client
+async def test_record_of_an_earlier_transaction_moves_on_beside_the_next_one(client):
+    desks = client.keyspace('desks/', dict[str, Profile])
+    await put(client, 'desks/todo', {name: member(name) for name in 'abc'})
+
+    async def advance(current, name):
+        todo, doing, done = [it or {} for it in await desks.get_many(['todo', 'doing', 'done'])]
+        if current:
+            del doing[current.name]
+            done[current.name] = current
+        doing[name] = todo.pop(name)
+        for key, value in ('todo', todo), ('doing', doing), ('done', done):
+            await desks.set(key, value)
+        return doing[name]
+
+    await client.transact(advance, await client.transact(advance, None, 'a'), 'b')
+    assert await client.keyspace('desks/').get('done') == {'a': member('a')}
