@@ -335,3 +335,40 @@ async def test_record_of_an_earlier_transaction_moves_on_beside_the_next_one(cli
 
     await client.transact(advance, await client.transact(advance, None, 'a'), 'b')
     assert await client.keyspace('desks/').get('done') == {'a': member('a')}
+
+
+@pytest.mark.parametrize('is_edited', [False, True])
+@with_client
+async def test_record_of_an_earlier_move_moves_on_from_a_key_of_another_type(client, is_edited):
+    it = await open_keyspaces(client)
+
+    async def join():
+        user = await it.users.get('ann')
+        await it.teams.set('b', [user])
+        await it.users.delete('ann')
+        return user
+
+    async def leave(user):
+        await it.teams.set('b', [each for each in await it.teams.get('b') if each != user])
+        await it.teams.set('c', [user])
+
+    user = await client.transact(join)
+    if is_edited:
+        user.name = 'anne'
+        await it.teams.set('b', [user])
+    await client.transact(leave, user)
+    assert await it.raw.get_many(['teams/b', 'teams/c']) == [[], [member(user.name, 's')]]
+
+
+@with_client
+async def test_deleting_the_former_key_of_a_record_does_not_turn_its_copy_into_a_move(client):
+    it = await open_keyspaces(client)
+    team = await it.teams.get('a')
+
+    async def move_to(key, emptied):
+        await it.teams.set(key, team)
+        await it.teams.delete(emptied)
+
+    await client.transact(move_to, 'b', 'a')
+    await client.transact(move_to, 'c', 'a')
+    assert await it.raw.get_many(['teams/b', 'teams/c']) == [[WHOLE], [NARROW]]
