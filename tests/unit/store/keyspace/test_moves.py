@@ -372,3 +372,108 @@ async def test_deleting_the_former_key_of_a_record_does_not_turn_its_copy_into_a
     await client.transact(move_to, 'b', 'a')
     await client.transact(move_to, 'c', 'a')
     assert await it.raw.get_many(['teams/b', 'teams/c']) == [[WHOLE], [NARROW]]
+
+
+async def read_user_who_then_leaves(client, record=WHOLE):
+    """Return the keyspaces and Ann, whom another process has since moved to `users/old/ann`."""
+    it = await open_keyspaces(client)
+    user = await it.users.get('ann')
+    await it.users.delete('ann')
+    await put(client, 'users/old/ann', record)
+    return it, user
+
+
+async def delete_unread(it):
+    await it.users.delete('old/ann')
+
+
+async def read_and_delete(it):
+    await it.users.get('old/ann')
+    await it.users.delete('old/ann')
+
+
+async def clear_unread(it):
+    await it.users.clear('old/')
+
+
+async def overwrite_unread(it):
+    await it.raw.set('users/old/ann', {'see': 'bob'})
+
+
+async def delete_something_else(it):
+    await it.users.delete('cid')
+
+
+async def remove_and_set(remove, it, user):
+    await remove(it)
+    await it.users.set('bob', user)
+
+
+@pytest.mark.parametrize(
+    ('remove', 'expected'),
+    [
+        (delete_unread, WHOLE),
+        (read_and_delete, WHOLE),
+        (clear_unread, WHOLE),
+        (overwrite_unread, WHOLE),
+        (delete_something_else, NARROW),
+    ],
+)
+@with_client
+async def test_record_moves_from_a_key_that_it_has_reached_since_its_read(client, remove, expected):
+    it, user = await read_user_who_then_leaves(client)
+    await client.transact(remove_and_set, remove, it, user)
+    assert await it.raw.get('users/bob') == expected
+
+
+@pytest.mark.parametrize('record', [member('ann', 'new'), member('anne', 's')])
+@with_client
+async def test_record_that_may_have_left_and_changed_since_its_read_is_refused(client, record):
+    it, user = await read_user_who_then_leaves(client, record)
+    with pytest.raises(InvalidParameters, match=r"\['secret'\].*inside the transaction"):
+        await client.transact(remove_and_set, delete_unread, it, user)
+    assert await it.raw.items('users/') == [('users/old/ann', record)]
+
+
+@pytest.mark.parametrize('record', [WHOLE, member('cid')])
+@with_client
+async def test_record_that_its_key_still_has_is_copied_beside_any_deletion(client, record):
+    it = await open_keyspaces(client)
+    user = await it.users.get('ann')
+    await put(client, 'users/old/ann', record)
+    await client.transact(remove_and_set, delete_unread, it, user)
+    assert await it.raw.get('users/bob') == NARROW
+
+
+@with_client
+async def test_members_of_an_earlier_read_move_after_a_write_has_added_their_defaults(client):
+    @dataclass(slots=True)
+    class Card:
+        name: str
+        votes: int = 0
+
+    lists = client.keyspace('lists/', list[Card])
+    await put(client, 'lists/todo', [member(name) for name in 'abc'])
+
+    async def finish(card):
+        await lists.set('todo', [each for each in await lists.get('todo') if each != card])
+        await lists.set('done', [*await lists.get('done', []), card])
+
+    for card in await lists.get('todo'):
+        await client.transact(finish, card)
+    done = await client.keyspace('lists/').get('done')
+    assert done == [member(name) | {'votes': 0} for name in 'abc']
+
+
+@with_client
+async def test_record_that_has_moved_back_is_copied_if_the_key_between_is_deleted(client):
+    it = await open_keyspaces(client)
+    user = await it.users.get('ann')
+
+    async def move(old, new):
+        await it.users.set(new, user)
+        await it.users.delete(old)
+
+    for keys in ('ann', 'bob'), ('bob', 'ann'), ('bob', 'cid'):
+        await client.transact(move, *keys)
+    assert await it.raw.items('users/') == [('users/ann', WHOLE), ('users/cid', NARROW)]

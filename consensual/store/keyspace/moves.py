@@ -1,0 +1,203 @@
+"""`Moves`: tells a record that a transaction moves to another key from one that it copies.
+
+Unknown fields may be secrets that a narrow class hides, so a write withholds them from another key.
+They are added before the commit, if the transaction removes the original.
+
+A record is first sought at its home. One that an earlier call has read may have gone elsewhere
+since, so it is then sought by its content, in all that the transaction removes.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from msgspec import json
+
+from consensual.raft.errors import InvalidParameters
+from consensual.store.keyspace.shadows import (
+    NESTED,
+    Fields,
+    Home,
+    Read,
+    Write,
+    add_fields,
+    survivors,
+)
+from consensual.store.keyspace.values import BINARY
+
+if TYPE_CHECKING:
+    from consensual.store.keyspace.attempts import Attempt
+
+Verdicts = dict[str, bool | None]  # by home: whether a record leaves it; None if that is unclear
+
+
+class Moves:
+    """What one run of a transaction has done with records. `Objects` fills its attributes."""
+
+    def __init__(self) -> None:
+        self.writes: dict[str, Write] = {}  # the latest of each key, if any field is unknown
+        self.retyped: list[Write] = []  # those that were then read through another type
+        self.reads: dict[tuple[str, Any], Read] = {}  # of stored values, by key and type
+        self.own_reads: set[Read] = set()
+        self.deleted: set[str] = set()  # the keys, even if they were set again
+        self._moved: dict[Fields, list[str]] = {}  # the homes that each record leaves
+
+    async def complete(self, attempt: 'Attempt') -> dict[str, bytes]:
+        """Return new JSON for the keys that have got a record which has left its own key."""
+        self._moved = {}
+        if strays := self._find_moves(attempt):
+            await self._seek(strays, attempt)
+        for write in self.retyped:
+            for _, fields in write.withheld:
+                if fields in self._moved:
+                    raise InvalidParameters(
+                        f'nothing was written, because the record that moves to {write.key!r} '
+                        f'would lose its fields {list(fields.values)} when another type reads or '
+                        'edits it: do that in another transaction'
+                    )
+        return {
+            it.key: it.codec.encode(it.key, it.codec.decode(it.key, it.data), it.tree)
+            for it in self._add_moved_fields()
+        }
+
+    def confirm(self) -> None:
+        """After the commit, note where the records are, for objects that outlive it."""
+        for fields, left in self._moved.items():
+            for key in left:
+                fields.homes[key] = None
+        for write in self.writes.values():
+            if write.fields:
+                write.own.update(fields for _, fields in write.withheld if fields in self._moved)
+                write.note_homes(write.tree, 0, Read(write.codec))
+
+    def _add_moved_fields(self) -> list[Write]:
+        """Add their fields to the trees of moved records. Return the writes that have any."""
+        changed = {}
+        for write in self.writes.values():
+            for tree, fields in write.withheld:
+                if fields in self._moved:
+                    add_fields(tree, fields)
+                    changed[write.key] = write
+        return list(changed.values())
+
+    def _find_moves(self, attempt: 'Attempt') -> dict[Fields, Verdicts]:
+        """Note the records that leave a home. Return the other withheld ones of earlier calls."""
+        strays: dict[Fields, Verdicts] = {}
+        for write in *self.retyped, *self.writes.values():
+            for fields in write.fields.values():
+                is_withheld = fields not in write.own
+                if not is_withheld and len(fields.homes) == 1:  # with more, it may be moving back
+                    continue
+                homes = {key: home for key, home in fields.homes.copy().items() if home}
+                verdicts = {it: self._has_left(fields, it, homes[it], attempt) for it in homes}
+                if left := [key for key in homes if verdicts[key]]:
+                    self._moved[fields] = left
+                elif is_withheld and self.own_reads.isdisjoint(it.read for it in homes.values()):
+                    strays[fields] = verdicts
+                elif is_withheld and None in verdicts.values():
+                    raise _unclear(fields)
+        return strays
+
+    def _has_left(self, fields: Fields, key: str, home: Home, attempt: 'Attempt') -> bool | None:
+        """Return whether the transaction removes a record from a key; None if that is unclear."""
+        write = self.writes.get(key)
+        read = home.read
+        if write is None:
+            return not attempt.survives(key)
+        if write.codec.type_ == read.codec.type_:
+            if read not in self.own_reads:  # an earlier call has read it, so the key may differ
+                read = self.reads.get((key, read.codec.type_), read)
+            return write.drops(fields, home.identity, read)
+        if key not in self.deleted:
+            return False  # the other type may know the fields
+        may_keep_fields = any(json.encode(name) in write.data for name in fields.values)
+        return None if may_keep_fields else True
+
+    async def _seek(self, strays: dict[Fields, Verdicts], attempt: 'Attempt') -> None:
+        """Note which records of earlier calls have moved, though none seems to leave its home."""
+        replaced = await attempt.peek_replaced()
+        before, after = _Census(replaced), _Census({key: attempt.find(key) for key in replaced})
+        after.trees |= {it.key: it.tree for it in self._add_moved_fields()}
+        suspects = {
+            fields: verdicts
+            for fields, verdicts in strays.items()
+            if before.count_similar(fields) > after.count_similar(fields)
+            or before.count(fields) > after.count(fields)
+            or None in verdicts.values()
+        }
+        homes = {key for verdicts in suspects.values() for key in verdicts}
+        untouched = _Census(await attempt.peek(homes - replaced.keys()))
+        for fields, verdicts in suspects.items():
+            if kept := [
+                it for it in verdicts if after.count(fields, it) or untouched.count(fields, it)
+            ]:
+                if all(
+                    verdicts[it] is None and before.count(fields, it) > after.count(fields, it)
+                    for it in kept
+                ):
+                    raise _unclear(fields)  # it is one of several equal records
+            elif before.count(fields) > after.count(fields):
+                self._moved[fields] = list(verdicts)
+            else:
+                raise _unclear(fields)
+
+
+class _Census:
+    """Counts the records in the JSON of some keys, at any depth."""
+
+    def __init__(self, stored: dict[str, bytes | None]) -> None:
+        self.trees = {key: json.decode(it) for key, it in stored.items() if it and it != BINARY}
+        self._counts: dict[tuple[str, ...], Counter[tuple[str | None, bytes | None]]] = {}
+
+    def count(self, fields: Fields, key: str | None = None) -> int:
+        """Return how many equal the record in its flat and unknown fields, in one key or in all."""
+        record = fields.scalars | fields.values
+        return self._tally(fields)[key, json.encode(record, order='sorted')]
+
+    def count_similar(self, fields: Fields) -> int:
+        """Return how many have those fields, with any values."""
+        return self._tally(fields)[None, None]
+
+    def _tally(self, fields: Fields) -> Counter[tuple[str | None, bytes | None]]:
+        names = tuple(fields.scalars | fields.values)
+        if names not in self._counts:
+            counts = self._counts[names] = Counter()
+            for key, tree in self.trees.items():
+                for record in _find_records(tree):
+                    if all(name in record for name in names):
+                        data = json.encode({name: record[name] for name in names}, order='sorted')
+                        counts.update([(key, data), (None, data), (None, None)])
+        return self._counts[names]
+
+
+def _find_records(tree: Any) -> Iterator[dict[str, Any]]:
+    branches = [tree] if type(tree) in NESTED else []
+    for branch in branches:  # the list grows
+        if isinstance(branch, dict):
+            yield branch
+        items = branch.values() if isinstance(branch, dict) else branch
+        branches += (it for it in items if type(it) in NESTED)
+
+
+def _unclear(fields: Fields) -> InvalidParameters:
+    return InvalidParameters(
+        f'nothing was written, because a record of {fields.key!r} has the fields '
+        f'{list(fields.values)}, which its class lacks, and its write to another key could '
+        'be a move or a copy: read it inside the transaction, and use one type for each key'
+    )
+
+
+def refuse_half_of_move(key: str, value: Any) -> None:
+    """Raise if a lone `set` copies a whole value without its fields: a `delete` may come next."""
+    _, shadow = survivors.get(id(value)) or (None, None)
+    if shadow is None or len(shadow.path) != 1 or shadow.path == (key,):
+        return
+    shadows = [shadow]
+    for shadow in shadows:  # the list grows
+        if shadow.fields and key not in shadow.fields.homes:
+            raise InvalidParameters(
+                f'cannot set {key!r}: the value of {shadow.fields.key!r} has the fields '
+                f'{list(shadow.fields.values)}, which its class lacks. To move it with them, set '
+                'and delete in one transact(). To copy it without them, pass copy.deepcopy(value)'
+            )
+        shadows += shadow.parts.values()
