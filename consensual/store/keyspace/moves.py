@@ -7,8 +7,8 @@ A record is first sought at its home. One that an earlier call has read may have
 since, so it is then sought by its content, in all that the transaction removes.
 """
 
-from collections import Counter
-from collections.abc import Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from msgspec import json
@@ -23,7 +23,6 @@ from consensual.store.keyspace.shadows import (
     add_fields,
     survivors,
 )
-from consensual.store.keyspace.values import BINARY
 
 if TYPE_CHECKING:
     from consensual.store.keyspace.attempts import Attempt
@@ -96,6 +95,9 @@ class Moves:
                     strays[fields] = verdicts
                 elif is_withheld and None in verdicts.values():
                     raise _unclear(fields)
+        for write in self.writes.values() if strays else ():
+            for fields in write.own:  # it is saved at a home, so any other key gets a copy
+                strays.pop(fields, None)
         return strays
 
     def _has_left(self, fields: Fields, key: str, home: Home, attempt: 'Attempt') -> bool | None:
@@ -115,59 +117,79 @@ class Moves:
 
     async def _seek(self, strays: dict[Fields, Verdicts], attempt: 'Attempt') -> None:
         """Note which records of earlier calls have moved, though none seems to leave its home."""
-        replaced = await attempt.peek_replaced()
-        before, after = _Census(replaced), _Census({key: attempt.find(key) for key in replaced})
-        after.trees |= {it.key: it.tree for it in self._add_moved_fields()}
-        suspects = {
+        names = {name for fields in strays for name in fields.values}
+        before, homes = _Census(names), _Census(names)
+        before.add(await attempt.peek(attempt.writes))
+        if before.trees or attempt.cleared:
+            homes.add(await attempt.peek({key for it in strays.values() for key in it}))
+        strays = {
             fields: verdicts
             for fields, verdicts in strays.items()
-            if before.count_similar(fields) > after.count_similar(fields)
-            or before.count(fields) > after.count(fields)
-            or None in verdicts.values()
+            if None in verdicts.values() or not homes.has(verdicts, fields, fields.content)
         }
-        homes = {key for verdicts in suspects.values() for key in verdicts}
-        untouched = _Census(await attempt.peek(homes - replaced.keys()))
-        for fields, verdicts in suspects.items():
-            if kept := [
-                it for it in verdicts if after.count(fields, it) or untouched.count(fields, it)
-            ]:
-                if all(
-                    verdicts[it] is None and before.count(fields, it) > after.count(fields, it)
-                    for it in kept
-                ):
-                    raise _unclear(fields)  # it is one of several equal records
-            elif before.count(fields) > after.count(fields):
+        if strays:
+            async for page in attempt.peek_cleared():
+                before.add(page)
+        after = _Census(names)
+        after.add({key: attempt.find(key) for key in before.trees})
+        for fields, verdicts in strays.items():
+            if _has_strayed(fields, verdicts, before, after, homes):
                 self._moved[fields] = list(verdicts)
-            else:
-                raise _unclear(fields)
 
 
 class _Census:
-    """Counts the records in the JSON of some keys, at any depth."""
+    """The records, at any depth, in those stored values that mention one of some fields."""
 
-    def __init__(self, stored: dict[str, bytes | None]) -> None:
-        self.trees = {key: json.decode(it) for key, it in stored.items() if it and it != BINARY}
-        self._counts: dict[tuple[str, ...], Counter[tuple[str | None, bytes | None]]] = {}
+    def __init__(self, names: set[str]) -> None:
+        self.trees: dict[str, Any] = {}
+        self._names = list(map(json.encode, names))
+        self._indexes: dict[tuple[Any, ...], defaultdict[bytes, Counter[str]]] = {}
 
-    def count(self, fields: Fields, key: str | None = None) -> int:
-        """Return how many equal the record in its flat and unknown fields, in one key or in all."""
-        record = fields.scalars | fields.values
-        return self._tally(fields)[key, json.encode(record, order='sorted')]
+    def add(self, stored: dict[str, bytes | None]) -> None:
+        for key, data in stored.items():
+            if data and any(name in data for name in self._names):
+                self.trees[key] = json.decode(data)
 
-    def count_similar(self, fields: Fields) -> int:
-        """Return how many have those fields, with any values."""
-        return self._tally(fields)[None, None]
-
-    def _tally(self, fields: Fields) -> Counter[tuple[str | None, bytes | None]]:
-        names = tuple(fields.scalars | fields.values)
-        if names not in self._counts:
-            counts = self._counts[names] = Counter()
+    def count(self, fields: Fields, part: dict[str, Any]) -> Counter[str]:
+        """Count for each key the records that have the same unknown fields, and these values."""
+        names = tuple(fields.values), tuple(part)
+        if names not in self._indexes:
+            index = self._indexes[names] = defaultdict(Counter)
             for key, tree in self.trees.items():
                 for record in _find_records(tree):
-                    if all(name in record for name in names):
-                        data = json.encode({name: record[name] for name in names}, order='sorted')
-                        counts.update([(key, data), (None, data), (None, None)])
-        return self._counts[names]
+                    if record.keys() >= fields.values.keys():
+                        index[json.encode(list(map(record.get, part)), order='sorted')][key] += 1
+        return self._indexes[names][json.encode(list(part.values()), order='sorted')]
+
+    def has(self, keys: Iterable[str], fields: Fields, part: dict[str, Any]) -> bool:
+        return any(self.count(fields, part)[key] for key in keys)
+
+
+def _has_strayed(
+    fields: Fields, verdicts: Verdicts, before: _Census, after: _Census, homes: _Census
+) -> bool:
+    """Return whether a record is among those that a transaction removes. Raises if unclear."""
+
+    def find_losses(part: dict[str, Any]) -> Iterator[str]:
+        counts = before.count(fields, part)
+        return (
+            key
+            for key in counts
+            if verdicts.get(key) is not False  # at such a home, the record is at most edited
+            and counts[key] > after.count(fields, part)[key]
+            and before.count(fields, {})[key] > after.count(fields, {})[key]
+        )
+
+    if any(find_losses(fields.content)) and not after.has(verdicts, fields, fields.content):
+        return True
+    known = {name: item for name, item in fields.scalars.items() if name not in fields.values}
+    halves = known, fields.values
+    if None in verdicts.values() or (
+        any(key for half in halves for key in find_losses(half))
+        and not any(homes.has(verdicts, fields, half) for half in halves)
+    ):
+        raise _unclear(fields)
+    return False
 
 
 def _find_records(tree: Any) -> Iterator[dict[str, Any]]:

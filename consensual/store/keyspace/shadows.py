@@ -44,6 +44,11 @@ class Fields(Struct, eq=False):
     homes: dict[str, Home | None]  # for `key` and those to which it has moved; None if it has left
     scalars: dict[str, Any]  # its flat fields, as last read or committed; see `Moves`
 
+    @property
+    def content(self) -> dict[str, Any]:
+        """The flat and the unknown fields."""
+        return self.scalars | self.values
+
 
 class Shadow(Struct, eq=False):
     """The unknown fields of one record or container, and the shadows of those that it contains."""

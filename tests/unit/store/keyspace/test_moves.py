@@ -477,3 +477,70 @@ async def test_record_that_has_moved_back_is_copied_if_the_key_between_is_delete
     for keys in ('ann', 'bob'), ('bob', 'ann'), ('bob', 'cid'):
         await client.transact(move, *keys)
     assert await it.raw.items('users/') == [('users/ann', WHOLE), ('users/cid', NARROW)]
+
+
+async def edit_the_object(it, user):
+    user.name = 'anne'
+    await it.users.set('ann', user)
+
+
+async def edit_a_later_read(it, _user, key='ann'):
+    later = await it.users.get(key)
+    later.name = 'anne'
+    await it.users.set(key, later)
+
+
+async def edit_the_secret(it, _user):
+    await it.raw.set('users/ann', member('ann', 'new'))
+
+
+@pytest.mark.parametrize('edit', [edit_the_object, edit_a_later_read, edit_the_secret])
+@with_client
+async def test_edit_of_the_original_does_not_turn_its_copy_into_a_move(client, edit):
+    it = await open_keyspaces(client)
+    user = await it.users.get('ann')
+    await client.transact(remove_and_set, lambda it: edit(it, user), it, user)
+    assert await it.raw.get('users/bob') == {'name': user.name}
+
+
+@with_client
+async def test_edit_of_the_original_at_its_new_key_is_no_move(client):
+    it, user = await read_user_who_then_leaves(client)
+    await client.transact(
+        remove_and_set, lambda it: edit_a_later_read(it, user, 'old/ann'), it, user
+    )
+    assert await it.raw.get('users/bob') == NARROW
+
+
+@pytest.mark.parametrize('other', [member('cid'), member('cid', 's')])
+@pytest.mark.parametrize('key', ['users/old/ann', 'users/bob'])
+@with_client
+async def test_changed_record_is_copied_while_another_is_removed(client, key, other):
+    it = await open_keyspaces(client)
+    user = await it.users.get('ann')
+    await put(client, 'users/ann', member('anne', 's'))
+    await put(client, key, other)
+    await client.transact(remove_and_set, delete_unread, it, user)
+    assert await it.raw.get('users/bob') == NARROW
+
+
+@with_client
+async def test_changed_member_is_refused_even_if_an_equal_one_stays(client):
+    twins = [member('bob') | {'tags': [tag]} for tag in 'ab']
+
+    @dataclass
+    class Card:
+        name: str
+        tags: list[str]
+
+    lists = client.keyspace('lists/', list[Card])
+    await put(client, 'lists/todo', twins)
+    card, _ = await lists.get('todo')
+    await put(client, 'lists/todo', [twins[0] | {'name': 'rob'}, twins[1]])
+
+    async def finish():
+        await lists.set('todo', (await lists.get('todo'))[1:])
+        await lists.set('done', [card])
+
+    with pytest.raises(InvalidParameters, match=r"\['secret'\].*inside the transaction"):
+        await client.transact(finish)
