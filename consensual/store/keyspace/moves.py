@@ -125,15 +125,19 @@ class Moves:
         strays = {
             fields: verdicts
             for fields, verdicts in strays.items()
-            if None in verdicts.values() or not homes.has(verdicts, fields, fields.content)
+            if None in verdicts.values() or not homes.has(verdicts, fields, fields.record)
         }
         if strays:
             async for page in attempt.peek_cleared():
                 before.add(page)
         after = _Census(names)
         after.add({key: attempt.find(key) for key in before.trees})
+        targets: defaultdict[Fields, set[str]] = defaultdict(set)
+        for write in self.writes.values():
+            for _, fields in write.withheld:
+                targets[fields].add(write.key)
         for fields, verdicts in strays.items():
-            if _has_strayed(fields, verdicts, before, after, homes):
+            if _has_strayed(fields, verdicts, targets[fields], before, after, homes):
                 self._moved[fields] = list(verdicts)
 
 
@@ -166,9 +170,18 @@ class _Census:
 
 
 def _has_strayed(
-    fields: Fields, verdicts: Verdicts, before: _Census, after: _Census, homes: _Census
+    fields: Fields,
+    verdicts: Verdicts,
+    targets: set[str],
+    before: _Census,
+    after: _Census,
+    homes: _Census,
 ) -> bool:
-    """Return whether a record is among those that a transaction removes. Raises if unclear."""
+    """Return whether a record is among those that a transaction removes.
+
+    targets: the keys that get the record. What it replaces there counts only if it is equal.
+    Raises if a removed record has either its known or its unknown values, and no home has those.
+    """
 
     def find_losses(part: dict[str, Any]) -> Iterator[str]:
         counts = before.count(fields, part)
@@ -180,12 +193,12 @@ def _has_strayed(
             and before.count(fields, {})[key] > after.count(fields, {})[key]
         )
 
-    if any(find_losses(fields.content)) and not after.has(verdicts, fields, fields.content):
+    if any(find_losses(fields.record)) and not after.has(verdicts, fields, fields.record):
         return True
-    known = {name: item for name, item in fields.scalars.items() if name not in fields.values}
+    known = {name: item for name, item in fields.record.items() if name not in fields.values}
     halves = known, fields.values
     if None in verdicts.values() or (
-        any(key for half in halves for key in find_losses(half))
+        any(key not in targets for half in halves for key in find_losses(half))
         and not any(homes.has(verdicts, fields, half) for half in halves)
     ):
         raise _unclear(fields)
@@ -205,7 +218,8 @@ def _unclear(fields: Fields) -> InvalidParameters:
     return InvalidParameters(
         f'nothing was written, because a record of {fields.key!r} has the fields '
         f'{list(fields.values)}, which its class lacks, and its write to another key could '
-        'be a move or a copy: read it inside the transaction, and use one type for each key'
+        'be a move or a copy. To move it, read it inside the transaction, and use one type for '
+        'each key. To copy it without them, pass copy.deepcopy(value)'
     )
 
 

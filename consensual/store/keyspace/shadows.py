@@ -42,12 +42,7 @@ class Fields(Struct, eq=False):
     values: dict[str, Any]
     key: str  # from which the record was read
     homes: dict[str, Home | None]  # for `key` and those to which it has moved; None if it has left
-    scalars: dict[str, Any]  # its flat fields, as last read or committed; see `Moves`
-
-    @property
-    def content(self) -> dict[str, Any]:
-        """The flat and the unknown fields."""
-        return self.scalars | self.values
+    record: dict[str, Any]  # its whole tree, as last read or committed
 
 
 class Shadow(Struct, eq=False):
@@ -146,7 +141,7 @@ class Write:
         fields = self.fields.get(id(tree))
         if fields and fields in self.own:
             fields.homes[self.key] = Home(read, identity)
-            fields.scalars = _find_scalars(tree)
+            fields.record = tree
             read.identities.append(identity)
         for name, branch in tree.items() if isinstance(tree, dict) else enumerate(tree):
             if type(branch) in NESTED and not (fields and name in fields.values):
@@ -193,10 +188,6 @@ class Write:
         return None
 
 
-def _find_scalars(record: dict[str, Any]) -> dict[str, Any]:
-    return {name: item for name, item in record.items() if type(item) not in NESTED}
-
-
 def add_fields(tree: dict[str, Any], fields: Fields) -> None:
     """Give the tree of a record its unknown fields."""
     tree.update({name: item for name, item in fields.values.items() if name not in tree})
@@ -238,9 +229,7 @@ class Read:
             unknown = () if is_dict and not self.codec.has_typed_dict else stored.items()
             if values := {name: item for name, item in unknown if name not in tree}:
                 key = str(path[0])
-                shadow.fields = Fields(
-                    values, key, {key: Home(self, identity)}, _find_scalars(stored)
-                )
+                shadow.fields = Fields(values, key, {key: Home(self, identity)}, stored)
                 self.identities.append(identity)
         for name, part, branch in _split(value, tree):
             if type(stored.get(name)) is type(branch):

@@ -544,3 +544,34 @@ async def test_changed_member_is_refused_even_if_an_equal_one_stays(client):
 
     with pytest.raises(InvalidParameters, match=r"\['secret'\].*inside the transaction"):
         await client.transact(finish)
+
+
+@with_client
+async def test_copy_is_no_move_if_a_removed_record_differs_only_in_a_list(client):
+    @dataclass
+    class Order:
+        status: str
+        items: list[str]
+
+    orders = client.keyspace('orders/', Order)
+    await put(client, 'orders/1', {'status': 'new', 'items': ['tea'], 'secret': 's'})
+    await put(client, 'orders/2', {'status': 'new', 'items': ['jam'], 'secret': 's'})
+    order = await orders.get('1')
+    await put(client, 'orders/1', {'status': 'paid', 'items': ['tea'], 'secret': 's'})
+
+    async def publish():
+        await orders.set('public', order)
+        await orders.delete('2')
+
+    await client.transact(publish)
+    assert await client.keyspace('orders/').get('public') == {'status': 'new', 'items': ['tea']}
+
+
+@with_client
+async def test_removed_record_can_replace_another_with_equal_unknown_fields(client):
+    it = await open_keyspaces(client)
+    [user] = await it.teams.get('a')
+    await it.teams.delete('a')
+    await put(client, 'users/last', member('cid', 's'))
+    await it.users.set('last', user)
+    assert await it.raw.get('users/last') == NARROW
