@@ -179,8 +179,8 @@ def _has_strayed(
 ) -> bool:
     """Return whether a record is among those that a transaction removes.
 
-    targets: the keys that get the record. What it replaces there counts only if it is equal.
-    Raises if a removed record has either its known or its unknown values, and no home has those.
+    targets: the keys that get the record.
+    Raises if that is unclear, as when a removed record has only its known or its unknown values.
     """
 
     def find_losses(part: dict[str, Any]) -> Iterator[str]:
@@ -197,12 +197,14 @@ def _has_strayed(
         return True
     known = {name: item for name, item in fields.record.items() if name not in fields.values}
     halves = known, fields.values
-    if None in verdicts.values() or (
-        any(key not in targets for half in halves for key in find_losses(half))
-        and not any(homes.has(verdicts, fields, half) for half in halves)
-    ):
-        raise _unclear(fields)
-    return False
+    if None not in verdicts.values():
+        if not any(key for half in halves for key in find_losses(half)):
+            return False
+        if any(homes.has(verdicts, fields, half) for half in halves):
+            return False  # it has changed, but seems to be still at home
+        if targets and targets.issubset(find_losses(fields.values)):
+            return True  # those keys had the same unknown values, so nothing is disclosed
+    raise _unclear(fields)
 
 
 def _find_records(tree: Any) -> Iterator[dict[str, Any]]:

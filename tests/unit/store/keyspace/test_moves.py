@@ -568,10 +568,10 @@ async def test_copy_is_no_move_if_a_removed_record_differs_only_in_a_list(client
 
 
 @with_client
-async def test_removed_record_can_replace_another_with_equal_unknown_fields(client):
+async def test_record_without_a_home_keeps_the_unknown_fields_that_its_target_has(client):
     it = await open_keyspaces(client)
     [user] = await it.teams.get('a')
     await it.teams.delete('a')
-    await put(client, 'users/last', member('cid', 's'))
+    await put(client, 'users/last', member('anne', 's'))
     await it.users.set('last', user)
-    assert await it.raw.get('users/last') == NARROW
+    assert await it.raw.get('users/last') == WHOLE
