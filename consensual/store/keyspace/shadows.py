@@ -213,7 +213,7 @@ class Read:
 
         trees: the value as it is encoded again, and as it is stored.
         identity: see `_identify`. It is 0 for a whole value.
-        written: `Write.fields`, if the transaction reads its own write. They keep their origin.
+        written: the fields of the write, if the transaction reads its own. They keep their origin.
         """
         tree, stored = trees
         is_exact = tree is stored
